@@ -487,6 +487,18 @@ pub(crate) fn describe_identity(identity: &str) -> String {
     }
 }
 
+/// Formats two different identities as "A, not B", in a way that shows the difference.
+pub(crate) fn describe_mismatch(found: &str, expected: &str) -> String {
+    let (name, service) = split_identity(found);
+    let (expected_name, expected_service) = split_identity(expected);
+    if name == expected_name {
+        return format!(
+            "{name:?} with the `{service}` service, not the `{expected_service}` service"
+        );
+    }
+    format!("{}, not {}", describe_identity(found), describe_identity(expected))
+}
+
 /// Reads a cluster file with this parser.
 fn read_as<T>(path: &Path, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, Error> {
     let file = text::read_file(path, FILE_MIB_MAX);
@@ -705,5 +717,13 @@ mod tests {
         assert_eq!(Cluster::from_addresses("room", &addresses).expect("a cluster"), cluster);
         let error = Cluster::from_addresses("room", &["a".to_owned()]).expect_err("no port");
         assert!(error.to_string().contains("not HOST:PORT"), "{error}");
+    }
+
+    /// Fails if two clusters with the same name look equal in an error.
+    #[test]
+    fn a_mismatch_shows_what_differs() {
+        assert_eq!(describe_mismatch("a", "b"), "\"a\", not \"b\"");
+        let expected = "\"a\" with the `lock` service, not the `chat` service";
+        assert_eq!(describe_mismatch("a/lock", "a"), expected);
     }
 }

@@ -118,16 +118,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn check_history_for(&self, order: Option<&Retain>) -> Result<(), NoChange> {
         let has_loss = self.unrepaired().any(|part| part.is_lost);
         let why = if has_loss && self.condition() == Condition::Stalled {
-            "has stopped applying commands because history truncation is blocked by missing entries"
+            "has stopped applying commands because part of its history is missing"
         } else if has_loss && order.is_some_and(starts_cuts) {
-            "has lost part of its history, so a retention policy would block all writes once \
-             truncation reaches the lost part"
+            "has a gap in its history. A retention policy would block all writes when truncation \
+             reaches the gap"
         } else {
             return Ok(());
         };
         let node = self.replica.config().node.0;
         let why =
-            format!("node {node} {why}: see \"Corrupted history\" in docs/troubleshooting.md");
+            format!("node {node} {why}. See \"Corrupted history\" in docs/troubleshooting.md");
         Err(NoChange { why, passes: false })
     }
 

@@ -17,7 +17,7 @@ pub enum NoSuccessor {
     #[error("node {} is not the leader", .0.0)]
     NotLeading(NodeId),
     /// The chosen member cannot lead.
-    #[error("node {} cannot become the leader: it {}", .0.0, .1)]
+    #[error("{}", describe_unfit(*.0, *.1))]
     Unfit(NodeId, Obstacle),
     /// No other member can lead.
     #[error("no other member can become the leader{}", reasons(.0))]
@@ -106,6 +106,13 @@ impl fmt::Display for Obstacle {
             Obstacle::Lags(slots) => write!(f, "lags by {} slots", grouped(*slots)),
         }
     }
+}
+
+fn describe_unfit(NodeId(node): NodeId, why: Obstacle) -> String {
+    if why == Obstacle::Leads {
+        return format!("node {node} {why}");
+    }
+    format!("node {node} cannot become the leader: it {why}")
 }
 
 fn reasons(unfit: &[(NodeId, Obstacle)]) -> String {
@@ -222,6 +229,8 @@ mod tests {
         assert_eq!(none, expected);
         let unfit = node.successor(Some(NodeId(0))).expect_err("it lags").to_string();
         assert_eq!(unfit, "node 0 cannot become the leader: it lags by 4,096 slots");
+        let leader = NoSuccessor::Unfit(NodeId(2), Obstacle::Leads);
+        assert_eq!(leader.to_string(), "node 2 is already the leader");
         echo(&mut node, 1, NEWEST, 905);
         assert_eq!(node.successor(None), Ok(NodeId(1)));
         echo(&mut node, 5, NEWEST, 5000);

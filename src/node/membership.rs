@@ -180,7 +180,7 @@ fn no_majority(voters: &[NodeId], silent: &[NodeId]) -> String {
     format!("nothing has changed: {} would be the members, and {cause}", list(voters))
 }
 
-pub(super) fn list(nodes: &[NodeId]) -> String {
+pub(crate) fn list(nodes: &[NodeId]) -> String {
     let all: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
     match all.split_last() {
         Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),

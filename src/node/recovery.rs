@@ -117,15 +117,13 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store is missing Paxos promises or votes, so this node must not vote. Node {by} \
-             has recorded {recorded} promises and votes from this node, but the store contains \
-             only {held}"
+            "this store is missing Paxos promises or votes (it has {held}, but node {by} has seen \
+             {recorded}), so this node must not vote"
         )
     } else if held > 0 {
         format!(
-            "the store has forked: its decided commands differ from those of node {by}, which has \
-             a newer membership. This store may contain acknowledged writes that are missing from \
-             the log of node {by} (`indelible inspect --entries STORE` prints them)"
+            "the store has forked from the log of node {by}, and may contain acknowledged writes \
+             that node {by} lacks"
         )
     } else {
         return format!(
@@ -138,11 +136,10 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     };
     // A clone that has run elsewhere may have seen more votes or changes than the real members.
     format!(
-        "{evidence}. Either this store is an old copy, or node {by} is running on a clone of its \
-         store; the nodes cannot tell which. Keep both directories, and compare them with \
-         `indelible audit STORE..`. If node {by} is the clone, stop it and restart this node. If \
-         this store is the copy, start the node on its current store. If that store is lost, run \
-         `indelible replace {node} -f FILE --store DIR` with a new directory"
+        "{evidence}. Either this store is outdated or node {by} is running on a cloned store; the \
+         nodes cannot tell which. Keep both stores and compare them with `indelible audit \
+         STORE..`. Read \"Old copies and clones\" in docs/troubleshooting.md before you run \
+         `indelible replace {node} -f FILE --store DIR`"
     )
 }
 

@@ -103,16 +103,17 @@ impl Versions {
                 }
             }
         }
-        let mut remedy = String::new();
+        let mut steps = Vec::new();
         for (step, nodes) in [("upgrade", older), ("start or remove unreachable", silent)] {
             if !nodes.is_empty() {
                 let plural = if nodes.len() > 1 { "s" } else { "" };
-                remedy += &format!("{step} node{plural} {}, and ", list(&nodes));
+                steps.push(format!("{step} node{plural} {}", list(&nodes)));
             }
         }
+        let remedy = if steps.is_empty() { String::new() } else { steps.join(", ") + ", then " };
         format!(
             "this command requires service version {version}, which was not active when the \
-             command arrived: {remedy}send the command again"
+             command arrived; {remedy}send the command again"
         )
     }
 

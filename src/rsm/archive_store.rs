@@ -222,8 +222,7 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the disk fails; such an error is final. The default always fails.
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
         let why = format!(
-            "this archive store does not support truncation, so its history cannot start at slot \
-             {}",
+            "cannot skip to slot {}: this `ArchiveStore` does not support truncation",
             base.end
         );
         Err(ArchiveError::io(Path::new("archive"), io::Error::new(io::ErrorKind::Unsupported, why)))
@@ -428,10 +427,12 @@ fn explain(error: &io::Error, has_remedy: bool) -> String {
     if has_remedy {
         return error.to_string();
     }
-    format!(
-        "the archive is no longer usable ({error}). Free up disk space or check the disk, then \
-         restart the node"
-    )
+    let remedy = match error.kind() {
+        io::ErrorKind::Unsupported => return error.to_string(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Free up disk space",
+        _ => "Check the disk",
+    };
+    format!("{error}. {remedy}, then restart the node")
 }
 
 impl Default for Extent {
@@ -532,5 +533,17 @@ mod tests {
         }
         let extent = Extent { end: Slot(6), entries: 1, bytes: 2, hash: hash.value() };
         assert_eq!(Extent::default().then(Slot(5), b"hi"), extent);
+    }
+
+    /// Fails if the advice does not match the cause.
+    #[test]
+    fn the_remedy_depends_on_the_kind_of_error() {
+        let explained = |kind| explain(&io::Error::new(kind, "cause"), false);
+        assert_eq!(explained(io::ErrorKind::Unsupported), "cause");
+        assert_eq!(
+            explained(io::ErrorKind::StorageFull),
+            "cause. Free up disk space, then restart the node"
+        );
+        assert_eq!(explained(io::ErrorKind::Other), "cause. Check the disk, then restart the node");
     }
 }

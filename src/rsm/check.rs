@@ -167,7 +167,7 @@ const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the size or hash of the archive";
 const VIEW_SIZE: &str = "the size of the `FrozenState`";
 const DEADLINE: &str = "the deadline";
-const ANSWER: &str = "the result of `query` (called with the command as input)";
+const ANSWER: &str = "the result of `query`";
 
 /// Generates the log, and applies it to the first replica.
 fn record<M: StateMachine>(
@@ -368,7 +368,7 @@ fn replay_with_restores<M: StateMachine>(
             let mut stream = Trickle(&snapshot.machine);
             if let Err(why) = input.catch(|| replica.restore_state(snapshot, &mut stream))? {
                 let what =
-                    format!("`try_restore` rejected the state machine's own snapshot ({why})");
+                    format!("`try_restore` rejected the state machine's own snapshot: {why}");
                 return Err(input.error(Flaw::Snapshot, &what));
             }
         }
@@ -409,7 +409,8 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
             Some(ExpectedView { view, snapshot: replica.machine().snapshot() })
         })?;
         if let Some(current) = &last_view {
-            current.check(input, "the `FrozenState` output differs from the snapshot")?;
+            let flaw = "the output of `FrozenState::write_to` differs from that of `snapshot`";
+            current.check(input, flaw)?;
         }
     }
     Ok(())
@@ -515,31 +516,37 @@ impl Step {
     fn compare(&self, shown: &[Value], restored_at: Option<Slot>) -> Result<(), CheckError> {
         // The replica without restores has passed already, so a difference after one is its fault.
         let (flaw, whom) = match restored_at {
-            None => (Flaw::Nondeterminism, "a second replica with the same log".to_owned()),
-            Some(slot) => (Flaw::Snapshot, format!("a replica restored after slot {slot}")),
+            None => (Flaw::Nondeterminism, "on a second replica with the same log".to_owned()),
+            Some(slot) => (Flaw::Snapshot, format!("on a replica restored after slot {slot}")),
         };
-        let Some((name, what)) = self.difference(shown, &whom) else { return Ok(()) };
+        let Some((name, what)) = self.difference(shown, "on the original replica", &whom) else {
+            return Ok(());
+        };
         // The hash is compared last. If it alone differs, the states are equal and the hash is
         // wrong.
         Err(self.input.error(if name == STATE_HASH { Flaw::StateHash } else { flaw }, &what))
     }
 
-    /// Names and describes the first value in which the replica `whom` differs from this step.
-    fn difference(&self, shown: &[Value], whom: &str) -> Option<(&'static str, String)> {
+    /// Names and describes the first value in which `shown` differs from this step. In the
+    /// description, `own` labels the value of this step, and `other` the differing value.
+    fn difference(
+        &self,
+        shown: &[Value],
+        own: &str,
+        other: &str,
+    ) -> Option<(&'static str, String)> {
         let (name, found) = shown.iter().find(|(name, found)| self.value(name) != found)?;
         let expected = self.value(name);
         // These values are descriptions, in which an offset means nothing.
         if [CHECKSUM, STATE_HASH, EXTENT, VIEW_SIZE, DEADLINE].contains(name) {
             let expected = String::from_utf8_lossy(expected);
             let found = String::from_utf8_lossy(found);
-            let what = format!("{name} differs: expected {expected}, but found {found} on {whom}");
+            let what = format!("{name} differs: {expected} {own}, but {found} {other}");
             return Some((*name, what));
         }
         let at = expected.iter().zip(found).take_while(|(one, other)| one == other).count();
         let (expected, found) = (excerpt(expected, at), excerpt(found, at));
-        let what = format!(
-            "{name} differs at byte {at}: expected {expected}, but found {found} on {whom}"
-        );
+        let what = format!("{name} differs at byte {at}: {expected} {own}, but {found} {other}");
         Some((name, what))
     }
 }

@@ -304,5 +304,10 @@ fn block(label: &str, der: &[u8]) -> String {
 }
 
 fn failed(error: rcgen::Error) -> Error {
-    Error::Wrong(format!("cannot create a certificate: {error}"))
+    Error::Wrong(match error {
+        rcgen::Error::InvalidAsn1String(rcgen::InvalidAsn1String::Ia5String(name)) => {
+            format!("cannot create a certificate for {name:?}: the name must be ASCII")
+        }
+        error => format!("cannot create a certificate: {error}"),
+    })
 }

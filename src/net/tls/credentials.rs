@@ -216,7 +216,12 @@ fn without_pair(folder: &Path) -> Error {
             let what = match error.kind() {
                 ErrorKind::NotFound => "does not exist".to_owned(),
                 ErrorKind::NotADirectory => "is a file, not a directory".to_owned(),
-                _ => format!("cannot be read ({error})"),
+                _ => {
+                    return Error::Missing(format!(
+                        "cannot read the certificate directory `{}`: {error}",
+                        folder.display()
+                    ));
+                }
             };
             let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
             (what, parent.unwrap_or(Path::new(".")))
@@ -232,5 +237,5 @@ fn without_pair(folder: &Path) -> Error {
         1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
         _ => format!("use a certificate directory such as {}", good[..SHOWN_MAX].join(", ")),
     };
-    Error::Missing(format!("{} {what}: {way}", folder.display()))
+    Error::Missing(format!("`{}` {what}: {way}", folder.display()))
 }

@@ -2,7 +2,7 @@
 //!
 //! rustls decides whether a certificate is valid. This module only explains a refusal.
 
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, Error, PeerIncompatible};
 use x509_parser::asn1_rs::{FromDer, Oid};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
@@ -24,6 +24,11 @@ pub(super) fn fault(error: &Error) -> String {
     let fault = match error {
         Error::NoCertificatesPresented => return Reason::PeerAbsent.format(&[]),
         Error::InvalidCertificate(fault) => fault,
+        Error::PeerIncompatible(
+            PeerIncompatible::SupportedVersionsExtensionRequired
+            | PeerIncompatible::Tls12NotOfferedOrEnabled
+            | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig,
+        ) => return "the handshake failed: the peer does not support TLS 1.3".to_owned(),
         error => return format!("the handshake failed: {error}"),
     };
     match fault {

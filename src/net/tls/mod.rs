@@ -124,16 +124,23 @@ impl State {
         let checked = self.check_member(&self.credentials.own, node, SystemTime::now());
         checked.map_err(|reason| {
             let NodeId(id) = node;
-            let remedy = match Reason::parse(&reason) {
-                Some(Reason::Denied) => {
-                    format!("assign a new tls_name and certificate to node {id}")
-                }
-                _ => format!(
-                    "use this node's own certificate directory, or create one with `indelible \
-                     certs node {id} -f FILE`"
+            let names = self.credentials.own.names().join(", ");
+            let remedy = format!(
+                "use this node's own certificate directory, or create one with `indelible certs \
+                 node {id} -f FILE`"
+            );
+            let message = match Reason::parse(&reason) {
+                Some(Reason::Denied) => format!(
+                    "the certificate for {names} is on the cluster file's `denied` list; assign a \
+                     new `tls_name` and certificate to node {id}"
                 ),
+                Some(Reason::OtherMember) => {
+                    let expected = self.access.name_of(node);
+                    format!("the certificate is for {names}, not for {expected}: {remedy}")
+                }
+                _ => format!("{}: {remedy}", readable(&reason)),
             };
-            wrong(folder, &format!("{}: {remedy}", readable(&reason)))
+            wrong(folder, &message)
         })
     }
 }

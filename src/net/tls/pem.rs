@@ -97,10 +97,12 @@ pub(super) fn parse_certificates(content: &[u8]) -> Result<Certificate, String> 
         let der = block.decode::<CertificateDer<'_>>();
         let der = der.filter(|der| certificate::parse(der).is_some());
         let number = all.len() + 1;
-        all.push(der.ok_or_else(|| format!("certificate {number} is corrupted or truncated"))?);
+        all.push(der.ok_or_else(|| {
+            format!("certificate #{number} in the file is corrupted or truncated")
+        })?);
     }
     if all.is_empty() {
-        return Err(format!("not a certificate: {}", describe(content, &blocks, "x509")));
+        return Err(format!("cannot load the certificate: {}", describe(content, &blocks, "x509")));
     }
     Ok(Certificate(all))
 }
@@ -152,17 +154,17 @@ fn describe(content: &[u8], blocks: &[Block<'_>], command: &str) -> String {
     let convert = |flags| format!("convert it with `openssl {command}{flags} -in FILE -out NEW`");
     match (blocks.first().map(|block| block.label), content) {
         (Some("PKCS7"), _) => {
-            "the file is a PKCS #7 bundle: unpack it with `openssl pkcs7 -print_certs`".to_owned()
+            "the file is a PKCS #7 bundle; unpack it with `openssl pkcs7 -print_certs`".to_owned()
         }
         (Some("TRUSTED CERTIFICATE" | "X509 CERTIFICATE"), _) if command == "x509" => {
-            format!("the file is in an OpenSSL-specific format: {}", convert(""))
+            format!("the file is in an OpenSSL-specific format; {}", convert(""))
         }
         (Some(label), _) => {
             format!("found a PEM block of type {:?}", &label[..label.len().min(40)])
         }
         (None, []) => "the file is empty".to_owned(),
         (None, [SEQUENCE, ..]) if !content.is_ascii() => format!(
-            "the file is binary, not PEM: {} (for a .pfx file, use `openssl pkcs12`)",
+            "the file is binary, not PEM; {} (for a .pfx file, use `openssl pkcs12`)",
             convert(" -inform der")
         ),
         (None, _) => format!("this is not a PEM file (no line starts with {})", BEGIN.trim_end()),

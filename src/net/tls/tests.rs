@@ -114,12 +114,14 @@ fn a_wrong_folder_is_refused_with_the_reason() {
     write(folder.path(), trusted, &past, &past);
     assert!(read().contains("node.crt: the certificate expired on"), "{}", read());
     write(folder.path(), "nothing", &one, &one);
-    assert!(read().contains("ca.crt: not a certificate"), "{}", read());
+    assert!(read().contains("ca.crt: cannot load the certificate"), "{}", read());
     let of_another = ours.sign("node-1.room", Owner::Member, ends).expect("a pair");
     write(folder.path(), trusted, &of_another, &of_another);
     let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
     let why = tls.check_own(NodeId(0)).expect_err("another node").to_string();
-    assert!(why.contains("not for node-0.room: use this node's own certificate"), "{why}");
+    let expected = "the certificate is for node-1.room, not for node-0.room: use this node's own \
+                    certificate directory, or create one with `indelible certs node 0 -f FILE`";
+    assert!(why.ends_with(expected), "{why}");
 }
 
 /// Fails if the error for a wrong folder does not suggest the correct folder nearby.
@@ -138,7 +140,7 @@ fn a_wrong_folder_leads_to_the_right_one() {
     ];
     for (wrong, what) in cases {
         let why = Tls::read(Mode::Require, &wrong, &cluster(), None).expect_err("refused");
-        let expected = format!("{} {what}: use {}", wrong.display(), right.display());
+        let expected = format!("`{}` {what}: use {}", wrong.display(), right.display());
         assert_eq!(why.to_string(), expected);
     }
 }
@@ -307,7 +309,7 @@ fn pem_is_read_as_people_save_and_join_it() {
     assert_eq!(count(&[own.as_bytes(), &utf16(other)].concat()), Ok(2));
     assert_eq!(count(format!("{own}# {other}").as_bytes()), Ok(1));
     let cut = count(format!("{own}{}", &other[..100]).as_bytes());
-    assert_eq!(cut, Err("certificate 2 is corrupted or truncated".to_owned()));
+    assert_eq!(cut, Err("certificate #2 in the file is corrupted or truncated".to_owned()));
 }
 
 /// Fails if the reader waits for a pipe, or reads a device or a long file to its end.
@@ -340,4 +342,48 @@ fn a_chain_that_no_handshake_carries_is_refused() {
     fs::write(folder.path().join("node.crt"), pair.certificate + &bundle).expect("writes");
     let why = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect_err("refused");
     assert!(why.to_string().contains("chain is larger than 60 KiB"), "{why}");
+}
+
+/// Fails if an internal name from a library replaces the cause.
+#[test]
+fn library_errors_are_translated() {
+    let Err(error) = authority().sign("zoë", Owner::Client, SystemTime::now() + DAY) else {
+        panic!("the name is not ASCII");
+    };
+    assert_eq!(
+        error.to_string(),
+        "cannot create a certificate for \"zoë\": the name must be ASCII"
+    );
+    let outdated = rustls::PeerIncompatible::SupportedVersionsExtensionRequired;
+    assert_eq!(
+        super::diagnosis::fault(&outdated.into()),
+        "the handshake failed: the peer does not support TLS 1.3"
+    );
+}
+
+/// Fails if a read error comes with advice about the contents of the directory.
+#[test]
+fn an_unreadable_directory_is_reported_with_its_cause() {
+    let path = Path::new("nul\0");
+    let cause = fs::read_dir(path).expect_err("an invalid path");
+    let why = Tls::read(Mode::Require, path, &cluster(), None).expect_err("unreadable");
+    assert_eq!(why.to_string(), format!("cannot read the certificate directory `nul\0`: {cause}"));
+}
+
+/// Fails if the error for a denied member does not say where it is denied.
+#[test]
+fn a_denied_member_is_pointed_to_the_cluster_file() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let ours = authority();
+    let pair = ours.sign("node-0.room", Owner::Member, SystemTime::now() + DAY).expect("a pair");
+    write(folder.path(), &ours.pair().certificate, &pair, &pair);
+    let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
+    let mut access = tls.with_access(Clone::clone);
+    access.denied.insert("node-0.room".to_owned());
+    let state =
+        super::State { credentials: std::sync::Arc::clone(&tls.state().credentials), access };
+    let why = state.check_own(NodeId(0), Path::new("certs")).expect_err("denied");
+    let expected = "certs: the certificate for node-0.room is on the cluster file's `denied` list; \
+                    assign a new `tls_name` and certificate to node 0";
+    assert_eq!(why.to_string(), expected);
 }

@@ -145,7 +145,7 @@ fn copy(bytes: &SnapshotBytes, expected: u64, out: &mut dyn Write) -> io::Result
         out.write_all(&piece)?;
     }
     if hash.value() != expected {
-        return Err(io::Error::other("a received snapshot was corrupted on disk (hash mismatch)"));
+        return Err(io::Error::other("a received snapshot was corrupted on disk"));
     }
     Ok(())
 }

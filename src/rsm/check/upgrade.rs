@@ -46,7 +46,9 @@ fn compare_old<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
         let mut shown = step.input.catch(|| step.input.apply(&mut replica))?;
         // Neither is replicated: a new program may answer new queries, and may gain a frozen view.
         shown.retain(|(name, _)| ![ANSWER, VIEW_SIZE].contains(name));
-        if let Some((_, what)) = step.difference(&shown, "the old implementation") {
+        if let Some((_, what)) =
+            step.difference(&shown, "in the new implementation", "in the old one")
+        {
             let what = format!("under version {}, {what}", replica.version());
             return Err(step.input.error(Flaw::Version, &what));
         }
@@ -74,12 +76,10 @@ fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(
         let mut shown = empty.catch(|| empty.apply(&mut replica))?;
         // Only the state must agree. The client gets a refusal in place of either reply.
         shown.retain(|(name, _)| [SNAPSHOT, CHECKSUM, EXTENT].contains(name));
-        if let Some((_, what)) =
-            step.difference(&shown, "a replica that applied an empty command instead")
-        {
+        if let Some((_, what)) = step.difference(&shown, "with the command", "without it") {
             let what = format!(
                 "a command that requires version {version} took effect before that version was \
-                 activated: {what}"
+                 activated, so {what}"
             );
             return Err(step.input.error(Flaw::Version, &what));
         }

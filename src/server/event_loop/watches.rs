@@ -54,10 +54,7 @@ impl Watches {
         if self.queue.len() < WATCHES_MAX && watch.query.len() <= QUERY_BYTES_MAX {
             self.queue.push_front((None, watch));
         } else {
-            let result = Err(
-                "cannot add the watch: this node has too many watches, or the query is too large"
-                    .to_owned(),
-            );
+            let result = Err(exceeded_limit(watch.query.len()));
             watch.replies.send(&FromNode::Done { id: watch.id, result });
         }
     }
@@ -93,6 +90,15 @@ impl Watches {
     }
 }
 
+/// Returns the error for a rejected watch whose query has this length.
+fn exceeded_limit(query_bytes: usize) -> String {
+    if query_bytes > QUERY_BYTES_MAX {
+        format!("cannot add the watch: the query exceeds {QUERY_BYTES_MAX} bytes")
+    } else {
+        format!("cannot add the watch: this node is at its limit of {WATCHES_MAX} watches")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,5 +124,15 @@ mod tests {
         watches.add(watch());
         watches.expire(since + WATCH_TTL);
         assert!(watches.queue.is_empty());
+    }
+
+    /// Fails if the error names the wrong limit.
+    #[test]
+    fn a_rejection_names_the_exceeded_limit() {
+        assert_eq!(exceeded_limit(2049), "cannot add the watch: the query exceeds 2048 bytes");
+        assert_eq!(
+            exceeded_limit(2048),
+            "cannot add the watch: this node is at its limit of 4096 watches"
+        );
     }
 }

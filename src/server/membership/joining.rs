@@ -121,10 +121,7 @@ pub async fn change_members(
                     Err(error) => ChangeError::NoAnswer(error.to_string()),
                 }
             }
-            Ok(answer) => {
-                let members = answer.members;
-                ChangeError::NoAnswer(format!("none of the members ({members}) is the leader"))
-            }
+            Ok(_) => ChangeError::NoAnswer("no reachable member is the leader".to_owned()),
             Err(error) => error,
         };
         if Instant::now() >= until {
@@ -302,9 +299,11 @@ pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
             Ok(_) => return,
             Err(error) => {
                 if logged.as_ref() != Some(&error) {
+                    let (ChangeError::NoAnswer(why) | ChangeError::Refused(why)) = &error;
+                    let why = readable(why);
                     tracing::info!(
                         target: LOG_TARGET,
-                        "waiting for promotion to voting member; the last attempt failed: {error}"
+                        "waiting for promotion to voting member: {why}"
                     );
                 }
                 logged = Some(error);

@@ -130,9 +130,8 @@ async fn ask_majority<E>(
                 let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
                 let awaited: Vec<String> = others.iter().filter(is_awaited).map(place).collect();
                 format!(
-                    "waiting for {} more of these members to be running and able to vote: {}. {}",
-                    needed - voters.len(),
-                    awaited.join(", "),
+                    "{}. {}",
+                    describe_wait(needed - voters.len(), &awaited),
                     refusal.as_deref().unwrap_or(LOST_MAJORITY)
                 )
             }
@@ -145,6 +144,16 @@ async fn ask_majority<E>(
     }
 }
 
+/// Describes the wait for `missing` of the `awaited` members.
+fn describe_wait(missing: usize, awaited: &[String]) -> String {
+    let whom = match awaited.len() {
+        count if count != missing => format!("{missing} of these members"),
+        1 => "this member".to_owned(),
+        _ => "these members".to_owned(),
+    };
+    format!("waiting for {whom} to be running and able to vote: {}", awaited.join(", "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,5 +164,18 @@ mod tests {
         let known = Incarnation(1_795_260_498_620);
         let (one, other) = (above(known), above(known));
         assert!(one > known && other > known && one != other, "{one:?} and {other:?}");
+    }
+
+    /// Fails if the message offers a choice although every listed member is needed.
+    #[test]
+    fn the_wait_has_a_count_only_if_there_is_a_choice() {
+        let awaited = ["a".to_owned(), "b".to_owned()];
+        let goal = "to be running and able to vote";
+        assert_eq!(describe_wait(1, &awaited[..1]), format!("waiting for this member {goal}: a"));
+        assert_eq!(describe_wait(2, &awaited), format!("waiting for these members {goal}: a, b"));
+        assert_eq!(
+            describe_wait(1, &awaited),
+            format!("waiting for 1 of these members {goal}: a, b")
+        );
     }
 }

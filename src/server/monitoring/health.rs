@@ -86,7 +86,7 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
     if stats.damage.is_stalled {
         checks.push(Check::new(
             false,
-            "applying commands: truncation is blocked by corrupted history",
+            "applying commands: blocked by corrupted history; see `indelible status`",
         ));
     }
     if is_stopping {
@@ -155,7 +155,7 @@ pub(super) mod tests {
         stalled.damage.is_stalled = true;
         assert_eq!(
             failed(&stalled, false),
-            ["applying commands: truncation is blocked by corrupted history"]
+            ["applying commands: blocked by corrupted history; see `indelible status`"]
         );
         stats.missing_slots = 7;
         assert_eq!(failed(&stats, false), [""; 0]);

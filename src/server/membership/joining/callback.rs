@@ -19,6 +19,7 @@ use super::{ANSWER_TIMEOUT, ChangeError, Newcomer, RETRY_DELAY, query_members};
 use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls;
+use crate::node::list_ids;
 use crate::paxos::{Incarnation, Members, NodeId};
 use crate::server::connection::authentication;
 use crate::server::transport::address_book::AddressBook;
@@ -35,6 +36,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The extra time for the remaining members to connect, once a majority has connected.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The reason why a member that knows a newer store of the new node rejects it.
+const ID_IN_USE: &str = "another process is already joining with this node ID";
 
 /// The error for a new node that too few members can reach.
 pub(crate) struct Unreached {
@@ -137,8 +141,22 @@ fn is_reachable(contacts: &Contacts, leader: Option<NodeId>) -> bool {
 /// Lists the members that have not connected back yet, if there are any.
 fn awaited_of(contacts: &Contacts) -> Option<String> {
     let awaited = contacts.iter().filter(|(_, contact)| **contact == Contact::Awaited);
-    let names: Vec<String> = awaited.map(|(node, _)| format!("node {}", node.0)).collect();
-    (!names.is_empty()).then(|| names.join(" and "))
+    let nodes: Vec<NodeId> = awaited.map(|(node, _)| *node).collect();
+    let plural = if nodes.len() > 1 { "s" } else { "" };
+    (!nodes.is_empty()).then(|| format!("node{plural} {}", list_ids(&nodes)))
+}
+
+/// Describes why the new node cannot connect to enough of these members.
+fn describe_failures(members: &[Member], contacts: &Contacts) -> String {
+    let mut failures = Vec::new();
+    for Member { id, address, .. } in members {
+        let Some(Contact::Failed(why)) = contacts.get(id) else { continue };
+        if why == ID_IN_USE {
+            return ID_IN_USE.to_owned();
+        }
+        failures.push(format!("node {} at {address}: {}", id.0, readable(why)));
+    }
+    format!("this node cannot connect to a majority of the members ({})", failures.join("; "))
 }
 
 impl Check {
@@ -168,8 +186,7 @@ impl Check {
                     let _closed = stream.read(&mut [0]).await;
                 }
                 Ok(Answer::Replaced(_)) => {
-                    let why = "another process is already joining with this node ID".to_owned();
-                    self.record(member.id, Contact::Failed(why));
+                    self.record(member.id, Contact::Failed(ID_IN_USE.to_owned()));
                 }
                 Ok(Answer::Conflict(why) | Answer::Stranger(why)) | Err(why) => {
                     self.record(member.id, Contact::Failed(why))
@@ -214,39 +231,30 @@ impl Check {
     async fn cause(&self) -> (String, Option<Reason>) {
         let (contacts, address) = (self.contacts.borrow().clone(), &self.me.address);
         let Some(nodes) = awaited_of(&contacts) else {
-            let failure = |member: &Member| match contacts.get(&member.id) {
-                Some(Contact::Failed(why)) => {
-                    Some(format!("node {} at {}: {}", member.id.0, member.address, readable(why)))
-                }
-                _ => None,
-            };
-            let failures: Vec<String> = self.cluster.nodes.iter().filter_map(failure).collect();
             let reasons = contacts.values().filter_map(|contact| match contact {
                 Contact::Failed(why) => Reason::parse(why),
                 Contact::Awaited | Contact::Reached => None,
             });
-            let cause = format!(
-                "this node cannot connect to a majority of the members ({})",
-                failures.join("; ")
-            );
+            let cause = describe_failures(&self.cluster.nodes, &contacts);
             return (cause, reasons.min_by_key(|reason| reason.kind()));
         };
         let dialled = Probe::dial(address, &self.me.cluster, ANSWER_TIMEOUT).await;
         let reason = dialled.as_ref().err().and_then(|error| Reason::parse(&error.to_string()));
-        let here = match dialled {
-            Ok(probe) => format!("that address reaches node {}", probe.node().0),
+        let advice = match dialled {
+            Ok(probe) => {
+                let owner = probe.node().0;
+                format!("That address is already used by node {owner}; check --address")
+            }
             Err(_) if reason == Some(Reason::NotJoined) => {
-                "the address is reachable, so check for a loopback address, a DNS mismatch or a \
-                 firewall"
+                "The address works from this machine, so check for a loopback --address, a DNS \
+                 mismatch or a firewall"
                     .to_owned()
             }
-            Err(error) => error.to_string(),
+            Err(error) => {
+                format!("Check --address and --listen. A local connection also failed: {error}")
+            }
         };
-        let cause = format!(
-            "{nodes} cannot reach this node at {address}: check --address and --listen. Connection \
-             test from this machine: {here}"
-        );
-        (cause, reason)
+        (format!("{nodes} cannot reach this node at {address}. {advice}"), reason)
     }
 }
 
@@ -269,5 +277,15 @@ mod tests {
         assert!(
             !led_by_first([Awaited, Reached, Reached]) && !led_by_first([Reached, Awaited, down()])
         );
+    }
+
+    /// Fails if a list repeats "node", or if a duplicate ID is reported as a network failure.
+    #[test]
+    fn failures_are_summarized() {
+        let mut contacts: Contacts = (0..3).map(|id| (NodeId(id), Contact::Awaited)).collect();
+        assert_eq!(awaited_of(&contacts).as_deref(), Some("nodes 0, 1 and 2"));
+        contacts.insert(NodeId(0), Contact::Failed(ID_IN_USE.to_owned()));
+        let member = Member { id: NodeId(0), address: "a:1".to_owned(), witness: false };
+        assert_eq!(describe_failures(&[member], &contacts), ID_IN_USE);
     }
 }
