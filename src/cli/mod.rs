@@ -91,7 +91,7 @@ enum Command {
     Replace(node::replace::ReplaceArgs),
     #[command(about = "Show the current members, and update the cluster file")]
     Members(admin::members::MembersArgs),
-    #[command(about = "Add a member to a running cluster, and run it")]
+    #[command(about = "Join a running cluster as a new member")]
     Join(node::join::JoinArgs),
     #[command(about = "Remove a member permanently")]
     Remove(admin::remove::RemoveArgs),
@@ -117,7 +117,7 @@ enum Command {
     Web(apps::web::WebArgs),
     #[command(about = "Hold locks while a command runs; list, show, check and break locks")]
     Lock(lock::LockArgs),
-    #[command(about = "Release a lock acquired by running `lock` without a command")]
+    #[command(about = "Release a lock that `lock` acquired without a command")]
     Unlock(lock::UnlockArgs),
     #[command(about = "Open polls, answer them, and show results")]
     Poll(poll::PollArgs),

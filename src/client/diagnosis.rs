@@ -124,9 +124,8 @@ impl Diagnosis {
                 None => format!("the leader (node {node}) is slow or was just elected"),
             },
             None if self.voters < quorum => format!(
-                "only {} of them can vote. New nodes must first reach all other members, and \
-                 nodes that lost their data must first catch up. Each node logs what it is \
-                 waiting for",
+                "only {} of them can vote, and a quorum requires {quorum}. Check the logs of new \
+                 or recovering nodes to see what they are waiting for",
                 self.voters
             ),
             None => match obstacle(self.failed.iter().map(|(_, error)| error)) {
@@ -151,12 +150,18 @@ impl Diagnosis {
             return format!("{start}. {LOST_MAJORITY}");
         }
         let mut advice = format!("A quorum requires {quorum} of {members} members");
-        if !emptied.is_empty() {
-            advice += &format!(". Nodes with empty stores: {}", emptied.join(", "));
+        let causes = [
+            clause(&emptied, "has an empty store", "have empty stores"),
+            clause(&silent, "is not responding", "are not responding"),
+        ];
+        let causes: Vec<String> = causes.into_iter().flatten().collect();
+        if !causes.is_empty() {
+            advice += &format!(", but {}", causes.join(" and "));
         }
-        if !silent.is_empty() {
-            advice +=
-                &format!(". Nodes not responding: {}. Start these nodes first", silent.join(", "));
+        match silent.len() {
+            0 => (),
+            1 => advice += ". Start the unresponsive node",
+            _ => advice += ". Start the unresponsive nodes",
         }
         match self.obstacle() {
             Some(refusal) => format!("{advice}. {refusal}"),
@@ -167,6 +172,15 @@ impl Diagnosis {
     fn nodes_with(&self, has_error: fn(&LinkError) -> bool) -> Vec<String> {
         let failed = self.failed.iter().filter(|(_, error)| has_error(error));
         failed.map(|(node, _)| node.0.to_string()).collect()
+    }
+}
+
+/// Returns a clause such as `nodes 1 and 2 are not responding`, or `None` if there are no nodes.
+fn clause(nodes: &[String], singular: &str, plural: &str) -> Option<String> {
+    match nodes {
+        [] => None,
+        [node] => Some(format!("node {node} {singular}")),
+        [rest @ .., last] => Some(format!("nodes {} and {last} {plural}", rest.join(", "))),
     }
 }
 
@@ -208,11 +222,12 @@ mod tests {
         // The members, the cause, and whether the advice names a lost majority, and the twin.
         let cases = [
             ("ddd", "No node is responding; start", true, false),
-            ("d.d", "Nodes not responding: 0, 2. Start these nodes first", true, false),
-            ("ed.", "Nodes with empty stores: 0. Nodes not responding: 1.", true, false),
+            ("d.d", "nodes 0 and 2 are not responding. Start the unresponsive nodes.", true, false),
+            ("ed.", "but node 0 has an empty store and node 1 is not responding.", true, false),
+            ("ee.", "2 of 3 members, but nodes 0 and 1 have empty stores. If", true, false),
             ("rdr", "requires TLS", false, false),
             ("trr", "requires TLS", false, false),
-            ("td.", "Nodes not responding: 1.", false, true),
+            ("td.", "but node 1 is not responding. Start the unresponsive node.", false, true),
             ("t..", "2 of 3 nodes are reachable, but there is no leader", false, false),
         ];
         for (members, cause, names_loss, names_twin) in cases {

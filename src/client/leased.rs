@@ -28,7 +28,10 @@ pub enum Error {
     #[error("the session expired; another client may now hold its locks")]
     Over,
     /// The answer cannot be decoded as a message of this service.
-    #[error("this cluster runs a different service than the one this client requires")]
+    #[error(
+        "cannot decode the cluster's response; check that the cluster runs the service that this \
+         client uses (lock or poll)"
+    )]
     Foreign,
     /// The session cannot be used.
     #[error(transparent)]

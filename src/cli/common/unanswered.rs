@@ -7,6 +7,9 @@ use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 use crate::wire::reason::{Kind, Reason, readable};
 
+/// The end of a symptom whose cause is not known yet.
+const STATUS_HINT: &str = " (see `indelible status -f FILE`)";
+
 /// Runs the calls of a command to their end. A failure is [`explained`].
 pub(crate) fn run<T>(
     cluster: &Cluster,
@@ -26,12 +29,12 @@ pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what
 
 /// Like [`by_client`], for a client that no member refuses.
 pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
-    let state = if diagnosis.has_majority() {
-        "the outcome of the request is unknown"
+    let symptom = if diagnosis.has_majority() {
+        format!("timed out: {what}. Pending writes, if any, may still be applied")
     } else {
-        "no quorum is available"
+        format!("no quorum is available: {what}{STATUS_HINT}")
     };
-    let line = format!("{state}: {what} (see `indelible status -f FILE`). {}", diagnosis.advice());
+    let line = format!("{symptom}. {}", diagnosis.advice());
     Failure::new(status_of_diagnosis(diagnosis), harmless(line.as_bytes()))
 }
 
@@ -46,7 +49,7 @@ pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
     let Some(symptom) = failure.quorum_symptom() else { return failure };
     let diagnosis = Diagnosis::of(cluster).await;
     if diagnosis.has_majority() {
-        return by_diagnosis(&diagnosis, "timed out waiting for a response");
+        return with_advice("the request timed out, and its outcome is unknown", &diagnosis);
     }
     with_advice(symptom, &diagnosis)
 }
@@ -60,7 +63,12 @@ pub(crate) async fn explained(cluster: &Cluster, failure: Failure) -> Failure {
 /// Returns the failure with this symptom, and the cause and the remedy that the diagnosis finds.
 pub(crate) fn with_advice(symptom: &str, diagnosis: &Diagnosis) -> Failure {
     let advice = harmless(diagnosis.advice().as_bytes());
-    Failure::new(status_of_diagnosis(diagnosis), format!("{symptom}. {advice}"))
+    Failure::new(status_of_diagnosis(diagnosis), format!("{}. {advice}", without_hint(symptom)))
+}
+
+/// Removes the pointer to `status`, because a diagnosis reports what that command would show.
+fn without_hint(symptom: &str) -> &str {
+    symptom.strip_suffix(STATUS_HINT).unwrap_or(symptom)
 }
 
 /// Returns the failure of a command that found no majority. Only a diagnosis adds a remedy.
@@ -222,5 +230,12 @@ mod tests {
         assert_eq!(by_reason(&not_admin).to_string(), shown);
         let plain = LinkError::Refused("a:1".to_owned(), Reason::TlsRequired.format(&[]));
         assert!(by_members([&plain], "0 of 2").is(Status::Config));
+    }
+
+    #[test]
+    fn a_diagnosis_replaces_the_pointer_to_status() {
+        let silent = leased::Error::Silent(std::time::Duration::from_secs(2)).to_string();
+        assert_eq!(without_hint(&silent), "no quorum responded within 2s");
+        assert_eq!(without_hint("cannot reach any replica"), "cannot reach any replica");
     }
 }

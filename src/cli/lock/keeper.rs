@@ -363,7 +363,7 @@ impl Supervisor<'_> {
         self.stopped_alone = if is_alone { self.stopped_alone + 1 } else { 0 };
         if self.stopped_alone == CHECKS_PER_TTL {
             self.terminate(
-                "the `lock` process is suspended, but its command is still running",
+                "the `lock` process was suspended while the command kept running",
                 Some(KILL_DELAY),
             );
         }
@@ -373,7 +373,8 @@ impl Supervisor<'_> {
         if let Told::Broken { name, token, by, reason } = notification
             && self.tokens.contains(&(name.clone(), token))
         {
-            self.terminate(&Output::broken(&name, &by, &reason), Some(KILL_DELAY));
+            let why = format!("lock {}", Output::broken(&name, &by, &reason));
+            self.terminate(&why, Some(KILL_DELAY));
         }
     }
 

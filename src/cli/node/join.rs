@@ -17,7 +17,7 @@ use crate::server::membership::joining::callback;
 use crate::server::{self, Newcomer};
 use crate::storage::wal::Store;
 
-/// Add a member to a running cluster, and run it.
+/// Join a running cluster as a new member.
 ///
 /// Run this command on the new machine, and set --address to the address at which the other members
 /// can reach it. The command first checks the flags, the directory, and that the members can

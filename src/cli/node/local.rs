@@ -464,7 +464,7 @@ fn report(
     let flags = args.flags_of(cluster, id)?;
     let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &quote_os(flag));
     let start = match revival::replicas(cluster).any(|node| node.0 == id) {
-        true => "The primary restarts a crashed node automatically. To start this node manually",
+        true => "If the primary does not restart it automatically",
         false => "To start it again",
     };
     let dir = &args.dir;

@@ -19,7 +19,7 @@ use super::common::args::ClusterArgs;
 use super::common::exit::{Failure, Status};
 use super::common::remote::RemoteArgs;
 use super::common::{paths, volume};
-use crate::cluster::{Cluster, RENUMBER, Service};
+use crate::cluster::{Cluster, Service};
 use crate::node::{LOG_BYTES, Pace};
 use crate::paxos::NodeId;
 use crate::server;
@@ -139,8 +139,8 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of extra log slots to keep after compaction, so that a slow member can catch up
-    /// without a snapshot. Slots since the second-newest snapshot are kept in addition to these
+    /// Number of log slots to keep before the second-newest snapshot, so that a slow member can
+    /// catch up without downloading a snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
@@ -235,7 +235,7 @@ pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
     let line = format!(
         "{} sets `{key}`, so it describes an existing cluster. To add a member, run `indelible \
          join ID -f FILE --store DIR`. To replace a lost store, run `indelible replace ID -f FILE \
-         --store DIR`. To create a new cluster, use a file without `{key}`. {RENUMBER}",
+         --store DIR`. To create a new cluster, use a file without `{key}`",
         file.display()
     );
     Err(Failure::new(Status::Config, line))

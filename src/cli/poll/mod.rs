@@ -114,7 +114,7 @@ impl SessionArgs {
                     // Add the start time of the outage, if a member reports one.
                     Err(match since {
                         Some(since) => {
-                            Failure::new(Status::Unavailable, format!("{since}: {failure}"))
+                            Failure::new(Status::Unavailable, with_outage(&since, &failure))
                         }
                         None => failure,
                     })
@@ -146,5 +146,28 @@ pub(super) fn run(args: PollArgs) -> Result<(), Failure> {
         PollCommand::Ls(args) => commands::list(&args),
         PollCommand::Status(args) => status::run(&args),
         PollCommand::Client(args) => client::run(&args),
+    }
+}
+
+/// Begins a message with `since`, which replaces a first sentence that also says "no quorum".
+fn with_outage(since: &str, failure: &Failure) -> String {
+    let line = failure.to_string();
+    match line.split_once(". ") {
+        Some((symptom, advice)) if symptom.starts_with("no quorum") => format!("{since}. {advice}"),
+        _ => format!("{since}: {line}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_quorum_is_reported_once() {
+        let since = "no quorum since 08:10";
+        let silent = Failure::from(Error::Silent(std::time::Duration::from_secs(2))).and("Advice");
+        assert_eq!(with_outage(since, &silent), "no quorum since 08:10. Advice");
+        let other = Failure::new(Status::Unavailable, "timed out. Advice");
+        assert_eq!(with_outage(since, &other), "no quorum since 08:10: timed out. Advice");
     }
 }

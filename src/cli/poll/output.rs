@@ -104,7 +104,7 @@ pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
         Refusal::LongTime => "--for must be at most 30 days",
         Refusal::TooManyPolls => {
             "too many polls: the limit is 256, including closed polls that are newer than the \
-             oldest open poll. Close that poll with `indelible poll close ID`"
+             oldest open poll. Close the oldest open poll with `indelible poll close ID`"
         }
     }
 }

@@ -103,9 +103,8 @@ impl Choice {
     pub(crate) fn overruled(&self) -> Option<Objection> {
         let State::Overruled(majority) = &self.state else { return None };
         Some(Objection::OtherCluster(format!(
-            "{}, not the cluster {} that this client first connected to. Most configured member \
-             addresses belong to the new cluster. Correct the remaining addresses, and restart the \
-             client",
+            "{}, not the cluster {} that this client first connected to. Make sure that all \
+             member addresses belong to the intended cluster, and restart the client",
             by_id(majority),
             self.known.describe()
         )))
@@ -184,8 +183,8 @@ impl Choice {
 
 fn contested(node: &Affiliation) -> Objection {
     Objection::OtherCluster(format!(
-        "{}, but the configured member addresses belong to several clusters, so it is unclear \
-         which cluster to use. Correct these addresses, or pass --cluster-id",
+        "{}. This client's member addresses point to several clusters; correct the addresses, or \
+         choose a cluster with --cluster-id",
         by_id(node)
     ))
 }

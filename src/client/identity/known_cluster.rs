@@ -97,7 +97,7 @@ impl KnownCluster {
 pub(super) fn by_id(node: &Affiliation) -> String {
     match node.id.settled() {
         Some(id) => format!("with ID {id}"),
-        None => "without an ID".to_owned(),
+        None => "(which has no ID)".to_owned(),
     }
 }
 

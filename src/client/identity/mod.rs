@@ -270,7 +270,7 @@ impl ClusterIdentity {
         let census = Census::take(self, listed, timeout, Tally::has_majority).await;
         match self.directory.with_choice(|choice| choice.on_tally(&census.tally)) {
             Some(Effect::Warn(doubt)) => {
-                tracing::warn!("continuing, but {}", describe_doubt(&doubt));
+                tracing::warn!("using an unverified cluster: {}", describe_doubt(&doubt));
             }
             Some(Effect::Yield(successor)) => {
                 self.directory.yield_to(successor);
@@ -348,13 +348,12 @@ impl ClusterIdentity {
 
 fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
     let remedy = match evidence.id.settled() {
-        Some(_) => "Check the member addresses, or pass --cluster-id",
-        None => "Check the member addresses",
+        Some(id) => format!("Its cluster ID is {id}. Check the addresses, or pass --cluster-id"),
+        None => "Check the member addresses".to_owned(),
     };
     format!(
-        "most configured members are not responding, so the identity of the cluster at {address} \
-         ({}) cannot be verified. It may be a different cluster with the same name. {remedy}",
-        by_id(evidence)
+        "most configured members are not responding, and {address} may belong to a different \
+         cluster with the same name. {remedy}"
     )
 }
 
@@ -365,7 +364,7 @@ impl Unidentified {
         error.unwrap_or_else(|| {
             LinkError::Unreachable(
                 member.address.clone(),
-                "none of the listed members responded".to_owned(),
+                "no member of the cluster responded".to_owned(),
             )
         })
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::cli::common::exit::Failure;
+use crate::cli::common::exit::{Failure, Status};
 use crate::cli::node::revive::Own;
 use crate::paxos::{Incarnation, NodeId};
 use crate::rsm::ArchiveError;
@@ -96,9 +96,11 @@ fn is_unusable(error: &node::Error<wal::Error>) -> bool {
 
 /// Adds the obstacle to the failure of a store, which keeps its exit status.
 fn not_replaced(failure: Failure, obstacle: impl fmt::Display) -> Failure {
-    failure.and(format_args!(
-        "Automatic recovery (--replace-lost) failed, and the store is unchanged. Cause: {obstacle}"
-    ))
+    let line = format!(
+        "automatic recovery (--replace-lost) failed: {obstacle}. The store is unchanged. Original \
+         error: {failure}"
+    );
+    Failure::new(Status::Disk, line).with_code(failure.code())
 }
 
 /// Continues a sentence whose subject is the folder.
