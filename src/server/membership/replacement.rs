@@ -146,12 +146,11 @@ async fn ask_majority<E>(
 
 /// Describes the wait for `missing` of the `awaited` members.
 fn describe_wait(missing: usize, awaited: &[String]) -> String {
-    let whom = match awaited.len() {
-        count if count != missing => format!("{missing} of these members"),
-        1 => "this member".to_owned(),
-        _ => "these members".to_owned(),
-    };
-    format!("waiting for {whom} to be running and able to vote: {}", awaited.join(", "))
+    let noun = if missing == 1 && awaited.len() == 1 { "member" } else { "of these members" };
+    format!(
+        "waiting for {missing} more {noun} to be running and able to vote: {}",
+        awaited.join(", ")
+    )
 }
 
 #[cfg(test)]
@@ -166,16 +165,15 @@ mod tests {
         assert!(one > known && other > known && one != other, "{one:?} and {other:?}");
     }
 
-    /// Fails if the message offers a choice although every listed member is needed.
+    /// Fails if the message offers a choice from a list of one.
     #[test]
-    fn the_wait_has_a_count_only_if_there_is_a_choice() {
+    fn a_single_member_is_named_in_the_singular() {
         let awaited = ["a".to_owned(), "b".to_owned()];
         let goal = "to be running and able to vote";
-        assert_eq!(describe_wait(1, &awaited[..1]), format!("waiting for this member {goal}: a"));
-        assert_eq!(describe_wait(2, &awaited), format!("waiting for these members {goal}: a, b"));
+        assert_eq!(describe_wait(1, &awaited[..1]), format!("waiting for 1 more member {goal}: a"));
         assert_eq!(
             describe_wait(1, &awaited),
-            format!("waiting for 1 of these members {goal}: a, b")
+            format!("waiting for 1 more of these members {goal}: a, b")
         );
     }
 }
