@@ -356,8 +356,8 @@ impl<'o> Live<'o> {
         match proof::prove(&self.options.program, &self.cluster, &acknowledged) {
             Ok(audited) => {
                 let text = format!(
-                    "Nothing was lost: found {count} on a majority of the disks. The audit's LINES \
-                     column may be lower because it counts only messages already marked as decided."
+                    "Nothing was lost: found {count} on a majority of the disks. (The LINES column \
+                     below counts only those already marked as decided.)"
                 );
                 let details = format!("$ indelible {}\n{}", audited.command, audited.said);
                 self.feed.prove(&text, &details);

@@ -317,7 +317,9 @@ fn describe(outcome: &Outcome) -> String {
             });
             grants.collect::<Vec<_>>().join(" and ")
         }
-        Outcome::Refused(why) => format!("the request was rejected ({why:?})"),
+        Outcome::Refused(why) => {
+            format!("the request was rejected as malformed (error code {why:?})")
+        }
         Outcome::Busy { .. } | Outcome::Deadlock { .. } => format!("got {outcome:?}"),
     }
 }

@@ -89,7 +89,7 @@ impl<W: Write> PollDemo<'_, W> {
             output.lines().count() == 3
         })
         .await?;
-        self.wait_for_status("the backup to join", has_backup).await?;
+        self.wait_for_status("the backup node to join", has_backup).await?;
         self.show("status")?;
         if self.status()?["epoch"] != 1 {
             return Err(refuted("the primary changed although no node failed"));
@@ -106,13 +106,13 @@ impl<W: Write> PollDemo<'_, W> {
         writeln!(self.out, "  Killing node {} (the primary) with SIGKILL.", primary.0)?;
         let killed = Instant::now();
         self.cluster.kill(primary);
-        self.wait_for_status("the backup to take over", |status| status["epoch"] == 2).await?;
+        self.wait_for_status("the backup node to take over", |status| status["epoch"] == 2).await?;
         let took = killed.elapsed().as_millis();
         writeln!(self.out, "  The backup took over after {took} ms. The poll is still open:")?;
         self.show("status")?;
         self.wait_for("the poll to close", "show 2", |output| output.contains("voted yes")).await?;
         self.show("show 2")?;
-        self.wait_for_status("the backup to rejoin", has_backup).await?;
+        self.wait_for_status("the backup node to rejoin", has_backup).await?;
         self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
@@ -140,7 +140,7 @@ impl<W: Write> PollDemo<'_, W> {
         let primary = self.primary()?;
         let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
         wait_until(
-            "expected the primary to log that the paused backup was not restarted",
+            "the primary did not log the expected \"not restarted\" message for the paused backup",
             is_logged,
         )
         .await?;
@@ -150,7 +150,7 @@ impl<W: Write> PollDemo<'_, W> {
              locked.\n  After SIGCONT, the backup rejoins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
-        self.wait_for_status("the backup to rejoin", has_backup).await?;
+        self.wait_for_status("the backup node to rejoin", has_backup).await?;
         self.show("status")?;
         Ok(())
     }
@@ -195,11 +195,10 @@ impl<W: Write> PollDemo<'_, W> {
         let files = CLIENTS.map(|(name, _)| fs::read_to_string(self.results(name)));
         let [ann, bob, eve] = files;
         let (ann, bob, eve) = (ann?, bob?, eve?);
-        if ann != bob || ann != eve {
-            return Err(refuted(format!(
-                "the clients saved different results: ann has {ann:?}, bob has {bob:?}, and eve \
-                 has {eve:?} (each line lists the poll, yes votes and no votes)"
-            )));
+        for (name, other) in [("bob", &bob), ("eve", &eve)] {
+            if ann != *other {
+                return Err(refuted(describe_difference(&ann, name, other)));
+            }
         }
         let ids: Vec<&str> = ann.lines().filter_map(|line| line.split(' ').next()).collect();
         if ids != ["1", "2", "3", "4", "5"] {
@@ -287,8 +286,8 @@ impl<W: Write> PollDemo<'_, W> {
                 return Ok(());
             }
             if Instant::now() > until {
-                let printed = format!("`poll {line}` last printed: {}", output.out.trim());
-                return Err(refuted(format!("timed out waiting for {what} ({printed})")));
+                let last = describe_output(line, &output);
+                return Err(refuted(format!("timed out waiting for {what}; {last}")));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -322,6 +321,49 @@ fn has_backup(status: &Value) -> bool {
     status["backups"].get(0).is_some()
 }
 
+/// Summarizes the output of a `poll` command on one line, for a timeout error.
+fn describe_output(line: &str, output: &program::Output) -> String {
+    if !output.ok && !output.err.is_empty() {
+        return format!("`poll {line}` failed: {}", output.err.trim_start_matches("indelible: "));
+    }
+    if let Ok(status @ Value::Object(_)) = serde_json::from_str::<Value>(&output.out) {
+        return describe_roles(&status);
+    }
+    let lines: Vec<&str> = output.out.trim().lines().collect();
+    if lines.is_empty() {
+        return format!("`poll {line}` printed nothing");
+    }
+    format!("`poll {line}` last printed \"{}\"", lines.join(", "))
+}
+
+fn describe_roles(status: &Value) -> String {
+    let Some(primary) = status["primary"]["node"].as_u64() else {
+        return "the service reports no primary".to_owned();
+    };
+    match status["backups"][0]["node"].as_u64() {
+        Some(backup) => format!("node {primary} is the primary and node {backup} is its backup"),
+        None => format!("node {primary} is the primary and has no backup"),
+    }
+}
+
+/// Describes the first line in which another client's results file differs from ann's.
+fn describe_difference(ann: &str, name: &str, other: &str) -> String {
+    let pairs = ann.split_inclusive('\n').zip(other.split_inclusive('\n'));
+    let index = pairs.take_while(|(left, right)| left == right).count();
+    let quote = |file: &str| match file.split_inclusive('\n').nth(index) {
+        Some(line) if line.ends_with('\n') => format!("{:?}", line.trim_end_matches('\n')),
+        Some(line) => format!("the partial line {line:?}"),
+        None => "nothing".to_owned(),
+    };
+    format!(
+        "the results files differ at line {}: ann has {}, but {name} has {} (poll ID, yes votes, \
+         no votes)",
+        index + 1,
+        quote(ann),
+        quote(other)
+    )
+}
+
 /// Starts a member. The two replicas are configured to restart each other.
 fn start(cluster: &mut LocalCluster, node: NodeId) -> Result<(), Error> {
     let mut flags = vec![NO_RESERVE_FLAG.to_owned()];
@@ -332,4 +374,47 @@ fn start(cluster: &mut LocalCluster, node: NodeId) -> Result<(), Error> {
     }
     cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     Ok(cluster.start(node)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a timeout error contains raw JSON or a newline, or hides the command's own error.
+    #[test]
+    fn a_timeout_summarizes_the_last_output() {
+        let cases = [
+            ("", "", "`poll status` printed nothing"),
+            ("", "indelible: no quorum", "`poll status` failed: no quorum"),
+            ("ann\nbob\n", "", "`poll status` last printed \"ann, bob\""),
+            (r#"{"nodes":[]}"#, "", "the service reports no primary"),
+            (r#"{"primary":{"node":0}}"#, "", "node 0 is the primary and has no backup"),
+            (
+                r#"{"primary":{"node":0},"backups":[{"node":1}]}"#,
+                "",
+                "node 0 is the primary and node 1 is its backup",
+            ),
+        ];
+        for (out, err, expected) in cases {
+            let output = program::Output { ok: err.is_empty(), out: out.into(), err: err.into() };
+            assert_eq!(describe_output("status", &output), expected);
+        }
+    }
+
+    /// Fails if the wrong line is quoted, or if a missing or partial line looks like a whole one.
+    #[test]
+    fn the_first_different_result_is_quoted() {
+        let cases = [
+            ("1 1 1\n2 0 1\n", "\"2 0 1\""),
+            ("1 1 1\n2 1 1", "the partial line \"2 1 1\""),
+            ("1 1 1\n", "nothing"),
+        ];
+        for (bob, quoted) in cases {
+            let expected = format!(
+                "the results files differ at line 2: ann has \"2 1 1\", but bob has {quoted} (poll \
+                 ID, yes votes, no votes)"
+            );
+            assert_eq!(describe_difference("1 1 1\n2 1 1\n", "bob", bob), expected);
+        }
+    }
 }

@@ -103,7 +103,7 @@ fn check_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
             && before.slot >= it.slot
         {
             return Err(format!(
-                "message {line} was reordered before {}, which the same client sent earlier",
+                "messages are out of order: a client sent {} before {line}",
                 describe(&before.line())
             ));
         }
@@ -146,7 +146,7 @@ mod tests {
         let acks = [acknowledged(0, 0, 0), acknowledged(0, 1, 1)];
         assert_eq!(check_order(&acks), Ok(()));
         let swapped = [acks[1].clone(), acks[0].clone()];
-        assert!(check_order(&swapped).is_err_and(|why| why.contains("reordered before")));
+        assert!(check_order(&swapped).is_err_and(|why| why.contains("messages are out of order")));
         let shared = [acks[0].clone(), acknowledged(1, 0, 0)];
         assert!(check_order(&shared).is_err_and(|why| why.contains("same log slot")));
         assert_eq!(check_unique("0 0: message 0\n1 0: message 1\n"), Ok(()));

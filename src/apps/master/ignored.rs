@@ -36,11 +36,9 @@ impl Checker {
     fn reason(&mut self, line: &[u8]) -> Option<String> {
         let Some(command) = Command::parse(line) else { return syntax_error(line) };
         let missing = |kind: &str, index: usize, count: usize| {
-            (index >= count).then(|| {
-                format!(
-                    "there is no {kind} {index}; the `start` command created {count}, numbered \
-                     from 0"
-                )
+            (index >= count).then(|| match count {
+                0 => format!("there is no {kind} {index}; the script started no {kind}s"),
+                _ => format!("there is no {kind} {index}; the highest {kind} ID is {}", count - 1),
             })
         };
         match (self.started, command) {
@@ -99,6 +97,13 @@ fn syntax_error(line: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
 
+    /// Fails if the reason names a highest ID although there are no clients.
+    #[test]
+    fn a_script_without_clients_has_no_highest_id() {
+        let reason = Checker { started: Some((3, 0)) }.reason(b"printChatLog 0");
+        assert_eq!(reason.as_deref(), Some("there is no client 0; the script started no clients"));
+    }
+
     /// Fails if an ignored line gets no reason or a wrong one, or if a valid line is reported.
     #[test]
     fn each_ignored_line_has_its_reason() {
@@ -114,7 +119,7 @@ mod tests {
             ("crashserver 0\n", "ignoring \"crashserver 0\": unknown command; did you mean"),
             ("kill\x1b 0", "ignoring \"kill\\u{1b} 0\": unknown command; see"),
             ("crashServer 2", ""),
-            ("restartServer 3", "there is no server 3"),
+            ("restartServer 3", "there is no server 3; the highest server ID is 2"),
             ("sendMessage 1 hello", ""),
             ("sendMessage hello", "expected `sendMessage CLIENT TEXT`"),
             ("printChatLog 2", "there is no client 2"),

@@ -218,7 +218,7 @@ impl SceneCluster {
     pub(super) fn ignore_reports(&mut self, node: NodeId) {
         self.has_broken_rule = true;
         self.ignoring.insert(node);
-        let rest = "the votes reported in promises from now on".to_owned();
+        let rest = "the votes reported in promises from now on (an injected bug)".to_owned();
         self.timeline.does(node, vec![Phrase("ignore", rest)]);
     }
 

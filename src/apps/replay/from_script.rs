@@ -77,6 +77,9 @@ fn plain(error: &str) -> String {
         return line_and_cause.to_owned();
     }
     match first.strip_prefix("parse error at ").and_then(|rest| rest.split_once(" for ")) {
+        Some((place, _)) if quoted.matches('"').count() == 1 => {
+            format!("{place}: unmatched quotation mark in command: {quoted}")
+        }
         Some((place, _)) => format!("{place}: invalid command: {quoted}"),
         None => first.to_owned(),
     }
@@ -86,7 +89,7 @@ fn plain(error: &str) -> String {
 pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-    text.unwrap_or_else(|| "the command failed for an unknown reason".to_owned())
+    text.unwrap_or_else(|| "panicked without an error message; please report this bug".to_owned())
 }
 
 #[cfg(test)]
@@ -98,6 +101,13 @@ mod tests {
     fn an_error_begins_with_its_line_number() {
         let error = lines("mine", b"cluster 3\ncrash n7\n").expect_err("there is no node 7");
         assert_eq!(error, "line 2: unknown node n7; the nodes are n0 to n2");
+    }
+
+    /// Fails if a syntax error does not point out an open quotation mark.
+    #[test]
+    fn an_unmatched_quotation_mark_is_reported() {
+        let error = plain("parse error at line 4 column 12 for Tag:\npropose n0 \"a1\n^");
+        assert_eq!(error, "line 4 column 12: unmatched quotation mark in command: propose n0 \"a1");
     }
 
     /// Fails if an error does not name its line, if recorded output changes how a script plays, or
@@ -141,7 +151,13 @@ mod tests {
             ("cluster 3\ntick n0 20 to=n1\n", "line 2: `tick` has no setting `to=`"),
             ("cluster 3\ntick 20\n", "line 2: expected a node"),
             ("cluster 3\npropose n0\n", "line 2: expected a request"),
-            ("cluster 3\ndrop n1\n", "line 2: unknown message type `n1`"),
+            (
+                "cluster 3\ndrop n1\n",
+                "line 2: unknown message type `n1`; did you mean `from=n1` or `to=n1`?",
+            ),
+            ("cluster 3\ndrop x\n", "line 2: unknown message type `x`; valid types: Prepare, "),
+            ("cluster 3\ntrim n0\n", "line 2: expected `trim NODE SLOT`"),
+            ("cluster 3\npropose n0 a1 X\n", "line 2: invalid request `X`; expected a lowercase"),
             ("cluster 3\ndrop to=n3\n", "line 2: unknown node n3"),
             ("cluster 3\npartition n0 n1-n5\n", "line 2: unknown node n5"),
             ("cluster 3\nhandover n0 n4\n", "line 2: unknown node n4"),

@@ -8,7 +8,7 @@ use super::show;
 use super::timeline::Packet;
 use crate::node::trace::Written;
 use crate::node::trace::annotation::{Fault, NOOP};
-use crate::node::trace::wording::step_down_reason;
+use crate::node::trace::wording::{command_label, step_down_reason};
 use crate::paxos::{
     Ballot, Command, Envelope, Input, Message, NodeId, Notice, Record, Rejection, Slot, Takeover,
 };
@@ -100,6 +100,7 @@ fn cells(first: Slot, names: &[String]) -> Vec<Cell> {
 
 /// Returns the text of a real command as a part of a sentence.
 pub(super) fn quoted(text: &str) -> String {
+    let text = command_label(text);
     if text == NOOP { format!("a {NOOP}") } else { format!("\u{201c}{text}\u{201d}") }
 }
 
@@ -162,8 +163,10 @@ pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
             Input::Tick { elapsed: 0 } => continue,
             Input::Tick { elapsed: 1 } => Phrase("wait", "1 tick".to_owned()),
             Input::Tick { elapsed } => Phrase("wait", format!("{elapsed} ticks")),
-            Input::Skip(1) => Phrase("leave", "a slot empty, as instructed".to_owned()),
-            Input::Skip(count) => Phrase("leave", format!("{count} slots empty, as instructed")),
+            Input::Skip(1) => Phrase("leave", "a slot empty (an injected fault)".to_owned()),
+            Input::Skip(count) => {
+                Phrase("leave", format!("{count} slots empty (an injected fault)"))
+            }
             Input::Heal => Phrase("start", "filling the empty slots".to_owned()),
             Input::Handover(successor) => Phrase(
                 "receive",
@@ -412,6 +415,18 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
         ("Repair", _) => ("send", format!("a history repair message to {to}")),
         ("Handover", _) => ("ask", format!("{to} to take over as leader")),
         ("Removed", _) => ("inform", format!("{to} of its removal from the cluster")),
+        ("Pledged", _) => {
+            ("inform", format!("{to} how many promises and votes each node has made"))
+        }
+        ("Recall", _) => {
+            ("ask", format!("{to} for promise and vote counts, to detect lost writes"))
+        }
+        ("Recollection", _) => ("send", format!("the requested promise and vote counts to {to}")),
+        ("Holds" | "HoldsAmong", _) => ("inform", format!("{to} which slots are safely archived")),
+        ("ForkCheck" | "ForkProbe", _) => {
+            ("check", format!("with {to} that their logs have not diverged"))
+        }
+        ("LinkProbe", _) => ("send", format!("a connectivity probe to {to}")),
         (kind, _) => ("send", format!("a message of type {kind} to {to}")),
     };
     vec![Phrase(verb, rest)]
@@ -479,7 +494,10 @@ fn written(records: &[Written]) -> Phrase {
                 all.push(format!("{} (already decided)", range(*first, *end)));
             }
             Written::Imported { .. } => {
-                all.push("the promises and votes that the other nodes reported".to_owned());
+                all.push(
+                    "a local copy of the promises and votes that the other nodes reported"
+                        .to_owned(),
+                );
             }
             _ => {}
         }
@@ -579,6 +597,30 @@ pub(super) fn network(verb: &str, packets: &[Packet]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Fails if a sentence quotes a command label as the trace stores it.
+    #[test]
+    fn a_quoted_label_is_translated() {
+        assert_eq!(quoted("a check of the time"), "\u{201c}record the current time\u{201d}");
+    }
+
+    /// Fails if a routine message is described only by its internal name.
+    #[test]
+    fn routine_messages_are_explained() {
+        let cases = [
+            ("Pledged", "informs node 1 how many promises and votes each node has made"),
+            ("Recall", "asks node 1 for promise and vote counts, to detect lost writes"),
+            ("Recollection", "sends the requested promise and vote counts to node 1"),
+            ("Holds", "informs node 1 which slots are safely archived"),
+            ("ForkCheck", "checks with node 1 that their logs have not diverged"),
+            ("LinkProbe", "sends a connectivity probe to node 1"),
+        ];
+        for (kind, text) in cases {
+            let message = MessageSummary { kind: kind.into(), ..MessageSummary::default() };
+            let sentence = sentences(&[NodeId(0)], &sends(&message, "node 1"));
+            assert_eq!(sentence, format!("Node 0 {text}."));
+        }
+    }
 
     /// Fails if a node is named again for each of its messages.
     #[test]

@@ -110,7 +110,8 @@ impl Overview {
     fn record_takeover(&mut self, when: When, takeover: Takeover) {
         let ballot = takeover.ballot;
         for term in self.terms.iter_mut().filter(|term| term.takeover.ballot < ballot) {
-            let sentence = format!("Node {} is elected with a higher ballot.", ballot.node.0);
+            let sentence =
+                format!("Later, node {} takes over with a higher ballot.", ballot.node.0);
             term.end.get_or_insert(End { when, sentence });
         }
         let mut reports = self.reports.remove(&ballot).unwrap_or_default();
@@ -184,7 +185,7 @@ impl Overview {
         match &mut term.end {
             Some(end) => {
                 end.sentence = format!(
-                    "{} Node {} still believes that it is the leader. {sentence}",
+                    "{} For a while, node {} still believes that it is the leader. {sentence}",
                     end.sentence, node.0
                 )
             }

@@ -157,9 +157,11 @@ impl Recorder {
             }
             Line::Sent(own) if own.kind == "Promise" && !values.is_empty() => {
                 let slots: Vec<Slot> = values.iter().map(|vote| vote.slot).collect();
-                let rest =
-                    format!("its own earlier vote for {} into account", narration::slots(&slots));
-                self.act(us, node, Action::Does(Phrase("take", rest)));
+                let rest = format!(
+                    "its own earlier vote for {} when choosing what to propose",
+                    narration::slots(&slots)
+                );
+                self.act(us, node, Action::Does(Phrase("include", rest)));
             }
             Line::Sent(_) | Line::Applied(_) | Line::At(_) => {}
         }

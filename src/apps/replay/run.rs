@@ -36,9 +36,9 @@ pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
     }
     let (first, last) = (moments.first().map_or(0, |it| it.t), moments.last().map_or(0, |it| it.t));
     let part = match (&failed, skipped) {
-        (None, 0) => "This page shows the whole run.".to_owned(),
+        (None, 0) => "This page shows it from start to finish.".to_owned(),
         (None, _) => format!("This page shows the first {} of {steps} steps.", last - first),
-        (Some(_), 0) => "The run failed. This page shows the whole run.".to_owned(),
+        (Some(_), 0) => "The run failed. This page shows it from start to finish.".to_owned(),
         (Some(_), _) => {
             format!("The run failed. This page shows the last {STEPS} of {steps} steps.")
         }

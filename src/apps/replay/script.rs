@@ -230,12 +230,19 @@ impl Script {
             "cluster" => self.cluster(words, keys),
             "tick" => self.tick(words),
             "propose" => self.propose(words),
-            "read" => self.turn(words, |_, word| Ok(Input::Read(ReadId(word.parse()?)))),
-            "reset" => self.turn(words, |it, word| Ok(Input::Reset(it.node(word)?))),
-            "skip" => self.turn(words, |_, word| Ok(Input::Skip(slot(word)?.0))),
-            "trim" => self.turn(words, |_, word| Ok(Input::Trim(slot(word)?))),
-            "install" => self.turn(words, |_, word| Ok(Input::Install(slot(word)?))),
-            "handover" => self.turn(words, |it, word| Ok(Input::Handover(it.node(word)?))),
+            "read" => {
+                self.turn("read NODE ID", words, |_, word| Ok(Input::Read(ReadId(word.parse()?))))
+            }
+            "reset" => {
+                self.turn("reset NODE PEER", words, |it, word| Ok(Input::Reset(it.node(word)?)))
+            }
+            "skip" => self.turn("skip NODE COUNT", words, |_, word| Ok(Input::Skip(slot(word)?.0))),
+            "trim" => self.turn("trim NODE SLOT", words, |_, word| Ok(Input::Trim(slot(word)?))),
+            "install" => {
+                self.turn("install NODE SLOT", words, |_, word| Ok(Input::Install(slot(word)?)))
+            }
+            "handover" => self
+                .turn("handover NODE PEER", words, |it, word| Ok(Input::Handover(it.node(word)?))),
             "change" => self.change(words),
             "heal" => self.each(words, |cluster, node| Ok(cluster.turn(node, vec![Input::Heal]))),
             "deliver" => Ok(self.cluster.deliver(&self.filter(words, keys)?)),
@@ -344,14 +351,20 @@ impl Script {
             return Err("expected `propose NODE REQUEST...`".into());
         };
         if requests.is_empty() {
-            return Err("expected a request, such as a1".into());
+            return Err(format!(
+                "expected a request to propose, as in `propose {at} a1` (request 1 from client a)"
+            )
+            .into());
         }
         self.running(at)?;
         let at = self.node(at)?;
-        let requests = requests.iter().map(|word| show::request(word));
-        let requests = requests
-            .collect::<Option<Vec<_>>>()
-            .ok_or("invalid request; expected a lowercase letter and a number, such as a1")?;
+        let parse =
+            |word: &&str| {
+                show::request(word).ok_or_else(|| {
+format!("invalid request `{word}`; expected a lowercase letter and a number, such as \
+                     a1") })
+            };
+        let requests = requests.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let inputs =
             requests.into_iter().map(|request| self.cluster.proposal(at, request)).collect();
         Ok(self.cluster.turn(at, inputs))
@@ -401,11 +414,12 @@ impl Script {
     /// Runs a command that takes a node, or `all`, and one more word.
     fn turn(
         &mut self,
+        usage: &str,
         words: &[&str],
         input: impl Fn(&Script, &str) -> Result<Input, Box<dyn Error>>,
     ) -> Outcome {
         let [at, word] = words else {
-            return Err("expected a node name followed by exactly one argument".into());
+            return Err(format!("expected `{usage}`").into());
         };
         let (nodes, input) = (self.running(at)?, input(self, word)?);
         Ok(nodes.into_iter().map(|node| self.cluster.turn(node, vec![input.clone()])).collect())
@@ -444,11 +458,11 @@ impl Script {
         let kind = |word: &&str| {
             let known = Message::KINDS.iter().find(|kind| kind.eq_ignore_ascii_case(word));
             known.copied().ok_or_else(|| {
-                format!(
-                    "unknown message type `{word}`. To select a node, use `from=` or `to=`. Valid \
-                     message types: {}",
-                    Message::KINDS.join(", ")
-                )
+                let hint = match self.node(word) {
+                    Ok(node) => format!("did you mean `from={node}` or `to={node}`?"),
+                    Err(_) => format!("valid types: {}", Message::KINDS.join(", ")),
+                };
+                format!("unknown message type `{word}`; {hint}")
             })
         };
         let kinds = words.iter().map(kind).collect::<Result<_, _>>()?;

@@ -17,6 +17,31 @@ pub(crate) fn step_down_reason(stored: &str) -> String {
     }
 }
 
+/// Returns the text to display for a command in a trace.
+///
+/// Only a whole label is translated. A user's text is always stored with other words, such as
+/// `NAME: TEXT` or `NAME joins`, so it never equals a label.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the CLI reads trace files"))]
+pub(crate) fn command_label(stored: &str) -> String {
+    let number_between = |prefix: &str, suffix: &str| -> Option<u64> {
+        stored.strip_prefix(prefix)?.strip_suffix(suffix)?.parse().ok()
+    };
+    if let Some(version) = number_between("version ", " of the service begins") {
+        return format!("activate service version {version}");
+    }
+    if let Some(slot) = number_between("cut before slot ", "") {
+        return format!("truncate history before slot {slot}");
+    }
+    let displayed = match stored {
+        "a request, refused for lack of room" => "rejected request (resource limit reached)",
+        "a check of the time" => "record the current time",
+        "the time is set back" => "set the cluster clock back",
+        "snapshot after a cut" => "snapshot after history truncation",
+        other => other,
+    };
+    displayed.to_owned()
+}
+
 /// Returns the message for a line of a trace file that the JSON parser rejected.
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the CLI reads trace files"))]
 pub(crate) fn invalid_line(number: impl std::fmt::Display, json_error: &str) -> String {
@@ -36,10 +61,45 @@ mod tests {
         let cases = [
             ("it has handed over to node 2", "it transferred leadership to node 2"),
             ("node 1 has begun a later view", "node 1 started an election with a higher ballot"),
+            ("the members have changed", "the membership changed"),
+            (
+                "another member knows a later view or later slots",
+                "another member has a higher ballot or a more recent log",
+            ),
+            (
+                "it has lost its majority: no answer from node 1, node 2",
+                "it lost its quorum after receiving no response from node 1, node 2",
+            ),
             ("its event loop stalled for 900 ms", "its event loop stalled for 900 ms"),
         ];
         for (stored, displayed) in cases {
             assert_eq!(step_down_reason(stored), displayed);
+        }
+    }
+
+    /// Fails if a label is not translated, or if a user's text that contains a label is changed.
+    #[test]
+    fn only_whole_command_labels_are_translated() {
+        let cases = [
+            ("a request, refused for lack of room", "rejected request (resource limit reached)"),
+            ("a check of the time", "record the current time"),
+            ("the time is set back", "set the cluster clock back"),
+            ("version 2 of the service begins", "activate service version 2"),
+            ("cut before slot 4120", "truncate history before slot 4120"),
+            ("snapshot after a cut", "snapshot after history truncation"),
+        ];
+        for (stored, displayed) in cases {
+            assert_eq!(command_label(stored), displayed);
+            let from_users = [
+                format!("ann: {stored}"),
+                format!("{stored}: {stored}"),
+                format!("{stored} joins"),
+                format!("{stored} acknowledges the results up to poll 3"),
+                format!("lock {stored}"),
+            ];
+            for text in from_users {
+                assert_eq!(command_label(&text), text);
+            }
         }
     }
 

@@ -97,8 +97,8 @@ impl Step {
                  the nodes is left."
             }
             Step::AtOnce => {
-                "The primary and its successors are killed at once, leaving a bare majority. The \
-                 next node in line takes over."
+                "The primary and the nodes next in line are killed at once, leaving a bare \
+                 majority. The first surviving node takes over."
             }
             Step::SkippedSlot => {
                 "The primary skips a slot. Later slots are decided, but cannot be executed until \

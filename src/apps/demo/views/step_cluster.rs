@@ -204,7 +204,8 @@ impl FinishedStep<'_> {
         writeln!(
             self.out,
             "  {count} messages were acknowledged, and each is stored on at least {quorum} of {n} \
-             disks.\n  Exactly these messages were executed on {whose}, each in its expected slot."
+             disks.\n  These messages, and no others, were executed in the expected slots on \
+             {whose}."
         )?;
         Ok(())
     }

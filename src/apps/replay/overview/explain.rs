@@ -12,6 +12,7 @@ use super::rows::SlotRow;
 use super::{Overview, Proposal, SLOTS_MAX, Term, When};
 use crate::apps::replay::narration::{self, capital, promises, quoted};
 use crate::node::trace::annotation::{NOOP, Value};
+use crate::node::trace::wording::command_label;
 use crate::paxos::{Ballot, NodeId, Slot};
 
 #[derive(Debug, Serialize)]
@@ -74,7 +75,8 @@ impl Overview {
         let mut lines = Vec::new();
         if let Some(term) = self.skipped_in(slot, first.map(|(ballot, _)| *ballot)) {
             let has_script = term.begin.script_line.is_some();
-            let order = if has_script { "skipSlots" } else { "--leave-slot-empty" };
+            let order =
+                if has_script { "the script's skipSlots command" } else { "--leave-slot-empty" };
             let ballot = term.takeover.ballot;
             let node = ballot.node.0;
             lines.push(format!(
@@ -100,7 +102,7 @@ impl Overview {
             t: first.map(|(_, proposal)| proposal.step),
             first: slot,
             last: slot,
-            value: decision.map(|(_, proposal)| proposal.text.clone()),
+            value: decision.map(|(_, proposal)| command_label(&proposal.text)),
             ballot: decided_in.map(|ballot| ballot.to_string()),
             last_value: None,
             why: lines.join("\n"),
@@ -190,8 +192,9 @@ impl Term {
 
     fn row(&self) -> TermRow {
         let takeover = &self.takeover;
+        let voters = narration::nodes(&takeover.promised_by);
         let mut sentences =
-            vec![format!("The leader is elected by {}.", narration::nodes(&takeover.promised_by))];
+            vec![format!("Node {} is elected by {voters}.", takeover.ballot.node.0)];
         let kept = takeover.kept();
         if !kept.is_empty() {
             sentences
