@@ -358,12 +358,14 @@ impl Script {
         }
         self.running(at)?;
         let at = self.node(at)?;
-        let parse =
-            |word: &&str| {
-                show::request(word).ok_or_else(|| {
-format!("invalid request `{word}`; expected a lowercase letter and a number, such as \
-                     a1") })
-            };
+        let parse = |word: &&str| {
+            show::request(word).ok_or_else(|| {
+                format!(
+                    "invalid request `{word}`; expected a lowercase letter and a number, such \
+                     as a1"
+                )
+            })
+        };
         let requests = requests.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let inputs =
             requests.into_iter().map(|request| self.cluster.proposal(at, request)).collect();
