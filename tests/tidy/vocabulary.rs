@@ -64,7 +64,7 @@ const EXEMPT_PHRASES: [(&str, &str); 7] = [
     ("", "connection refused"),
     ("", "Connection refused"),
     // Stored in trace files.
-    ("src/node/trace/annotation.rs", "a request, refused for lack of room"),
+    ("src/node/trace", "a request, refused for lack of room"),
     // Values in the output of `sim --pairs --json`.
     ("src/sim/report/effects.rs", "refused session"),
     ("src/sim/report/effects.rs", "damaged file"),

@@ -299,7 +299,9 @@ fn end(line: &Line) -> Option<&'static str> {
             "The node stays down because its disk has lost votes that were already sent to peers.",
         ),
         ("has left", _) => Some("The node has been removed from the cluster."),
-        (_, "is rolled back") => Some("The node's disk is replaced with an older copy."),
+        (_, "its disk is rolled back to an older copy") => {
+            Some("The node's disk is replaced with an older copy.")
+        }
         _ => None,
     }
 }

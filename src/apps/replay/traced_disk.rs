@@ -7,6 +7,7 @@ use std::mem;
 
 use super::moment::{Cell, Contents};
 use crate::node::trace::annotation::Value;
+use crate::node::trace::wording::command_label;
 use crate::node::trace::{Started, Written};
 use crate::paxos::{Ballot, Incarnation, Slot};
 
@@ -66,7 +67,7 @@ impl TracedDisk {
 
     /// Adds the texts of a record.
     pub(super) fn add_texts(&mut self, values: &[Value]) {
-        self.texts.extend(values.iter().map(|it| ((it.slot, it.ballot), it.text.clone())));
+        self.texts.extend(values.iter().map(|it| ((it.slot, it.ballot), command_label(&it.text))));
     }
 
     /// Adds the values that a starting node has found on this disk.

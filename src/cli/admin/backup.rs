@@ -10,7 +10,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RENUMBER};
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
 use crate::text::{self, terminal::harmless};
@@ -277,7 +277,7 @@ fn check(path: &Path) -> Result<(), Failure> {
 
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    check_is_new(&args.cluster)?;
+    check_is_new(&args.cluster).map_err(|failure| failure.and(RENUMBER))?;
     let node = member(&cluster, args.id)?;
     let (options, first) = (args.ballast.options()?, args.first_slot.map(Slot));
     let restored =

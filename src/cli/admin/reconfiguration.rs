@@ -202,10 +202,10 @@ mod tests {
     #[test]
     fn a_missing_answer_has_the_status_of_its_cause() {
         let failure = |cause: &str| Failure::from(ChangeError::NoAnswer(cause.to_owned()));
-        let denied = failure("a:1 rejected the request: ann is denied access");
+        let denied = failure("a:1 rejected the request: access denied for \"ann\"");
         assert_eq!(
             denied.to_string(),
-            "no response from a leader: a:1 rejected the request: ann is denied access"
+            "no response from a leader: a:1 rejected the request: access denied for \"ann\""
         );
         assert!(denied.is(Status::NotOwner));
         let silent = failure("a:1 is unavailable: timed out");

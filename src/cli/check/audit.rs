@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{given_id, paths};
-use crate::cluster::{Cluster, describe_identity};
+use crate::cluster::{Cluster, describe_mismatch};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{NodeId, Record};
 use crate::rsm::ArchiveStore;
@@ -228,8 +228,8 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
         let named = cluster.as_ref().map(Cluster::identity);
         let expected = named.as_ref().unwrap_or(&first.cluster);
         if identity.cluster != *expected {
-            let [found, expected] = [&identity.cluster, expected].map(|it| describe_identity(it));
-            return config(format!("{name}: the store belongs to cluster {found}, not {expected}"));
+            let mismatch = describe_mismatch(&identity.cluster, expected);
+            return config(format!("{name}: the store belongs to cluster {mismatch}"));
         }
         given_id::check_store(path, identity.incarnation, id.flatten(), given_id::KEY)?;
         let node = identity.node;

@@ -126,8 +126,8 @@ impl ClusterIdentity {
     pub(crate) fn objection_to_store(&self) -> Option<String> {
         if self.is_overruled() {
             return Some(
-                "most configured member addresses now point to a different cluster than the one \
-                 that this process first connected to"
+                "most configured member addresses now point to a different cluster; check the \
+                 addresses"
                     .to_owned(),
             );
         }

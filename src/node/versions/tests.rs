@@ -44,10 +44,10 @@ impl TestCluster<Counter> {
 fn a_version_waits_for_the_last_member() {
     let mut cluster = TestCluster::knowing([2, 2, 1]);
     let refusal =
-        "this command requires service version 2, which was not active when the command arrived: ";
+        "this command requires service version 2, which was not active when the command arrived; ";
     assert_eq!(
         cluster.send(1, "tag"),
-        format!("{refusal}upgrade node 2, and send the command again")
+        format!("{refusal}upgrade node 2, then send the command again")
     );
     assert_eq!((cluster.send(2, "add").as_str(), cluster.versions()), ("ok", vec![1; 3]));
     cluster.start_knowing(2, 3);
@@ -66,7 +66,7 @@ fn a_member_that_is_down_prevents_the_activation() {
     cluster.run(SETTLE_MS);
     cluster.start_knowing(1, 2);
     cluster.run(SETTLE_MS);
-    assert!(cluster.send(1, "tag").ends_with(" unreachable node 2, and send the command again"));
+    assert!(cluster.send(1, "tag").ends_with(" unreachable node 2, then send the command again"));
     assert_eq!(cluster.versions(), [1; 2]);
 }
 

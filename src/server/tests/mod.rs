@@ -244,7 +244,7 @@ async fn a_server_runs_as_the_member_whose_store_it_has() {
     assert_eq!(own.node, NodeId(1));
     let later = Incarnation(own.incarnation.0 + 1);
     for options in [Options::new(NodeId(0), own.incarnation), Options::new(own.node, later)] {
-        let named = format!("node {}, incarnation {}", options.node.0, options.incarnation.0);
+        let named = format!("node {} (store ID {})", options.node.0, options.incarnation.0);
         let (listener, server) =
             (listen("127.0.0.1:0").expect("a port"), Server::new(&room, options));
         let run = serve(listener, server, open(), Echo, std::future::pending()).await;

@@ -19,7 +19,7 @@ use super::log_time::now_ms;
 use super::logs::{Log, Logs};
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
-use crate::cluster::{Cluster, Service, describe_identity};
+use crate::cluster::{Cluster, Service, describe_mismatch};
 use crate::node::snapshot_codec::{Encoder, decode_head};
 use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
@@ -214,8 +214,8 @@ impl Stores {
     pub fn of_cluster(mut self, cluster: &Cluster) -> Result<Stores, StoresError> {
         let (found, given) = (self.logs.cluster(), cluster.identity());
         if found != given {
-            let (found, given) = (describe_identity(found), describe_identity(&given));
-            let line = format!("the stores belong to cluster {found}, not {given}");
+            let mismatch = describe_mismatch(found, &given);
+            let line = format!("the stores belong to cluster {mismatch}");
             return Err(StoresError::Mismatch(line));
         }
         self.first_voters.get_or_insert_with(|| cluster.nodes.iter().map(|it| it.id).collect());

@@ -121,7 +121,9 @@ impl Cause {
             }
             Cause::SlowNameServer => &["the DNS lookup is slow"],
             Cause::OneDown => &[],
-            Cause::TwoDown => &["not responding: 1, 2", "Connection refused", "vote: node 1 at"],
+            Cause::TwoDown => {
+                &["nodes 1 and 2 are not responding", "Connection refused", "vote: node 1 at"]
+            }
         }
     }
 

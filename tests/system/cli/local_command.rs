@@ -158,7 +158,7 @@ async fn mistakes() -> Result<(), Failed> {
     let report =
         run(&format!("node {node} --service all"))?.fails(78, "set service = \"chat\"")?.err;
     assert!(
-        report.contains("\"room\" with the `all` service") && !report.contains("/lock"),
+        report.contains("`chat` service, not to the `all` service") && !report.contains("/lock"),
         "{report}"
     );
     Ok(())

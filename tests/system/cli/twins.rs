@@ -171,7 +171,7 @@ async fn emptied_member() -> Result<(), Failed> {
     let chat = format!("chat --wait=1s --cluster-id={id}");
     until("the empty store is named", async || {
         let err = cluster.command(&chat).run()?.fails(UNAVAILABLE, "no quorum")?.err;
-        Ok(err.contains("Nodes with empty stores: 0. Nodes not responding: 1, 2"))
+        Ok(err.contains("node 0 has an empty store and nodes 1 and 2 are not responding"))
     })
     .await
 }
@@ -225,7 +225,7 @@ async fn without_id() -> Result<(), Failed> {
     cluster.send("one\n")?;
     cluster.command("status").run()?.prints(0, "not settled, waiting for node 0 to be upgraded")?;
     let mut chat = cluster.command(&format!("chat --cluster-id={:032}", 1));
-    chat.run()?.fails(CONFIG, "without an ID")?;
+    chat.run()?.fails(CONFIG, "(which has no ID)")?;
 
     cluster.shut_down(NodeId(0)).await?;
     cluster.set_program_of(NodeId(0), Path::new(PROGRAM));

@@ -72,7 +72,7 @@ async fn take_address(own: &mut TestCluster, twin: &mut TestCluster) -> Result<(
     twin.set_flags_of(MOVED, &[&format!("--address={}", own.address(MOVED))]);
     twin.start(MOVED)?;
     for node in [NodeId(0), NodeId(2)] {
-        own.wait_for_log(node, "cannot accept node 1: the other node belongs to").await?;
+        own.wait_for_log(node, "cannot accept node 1: the peer belongs to a different").await?;
     }
     Ok(())
 }

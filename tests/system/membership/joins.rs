@@ -114,7 +114,7 @@ async fn unreachable() -> Result<(), Failed> {
     tokio::try_join!(
         refused(0, at(3), "is unavailable"),
         refused(1, at(4), "is unavailable"),
-        refused(2, member, "that address reaches node 0"),
+        refused(2, member, "That address is already used by node 0"),
     )?;
     assert!(!cluster.path("new").exists());
     cluster.command("members").run()?.prints(0, UNCHANGED)?;

@@ -154,7 +154,7 @@ async fn waits() -> Result<(), Failed> {
     final_checks::more(&storm, 20, TIMEOUT).await?;
     cluster.wipe(VICTIM)?;
     cluster.replace(VICTIM)?;
-    let reason = "for 1 more of these members to be running and able to vote: node 2 at";
+    let reason = "for 1 more member to be running and able to vote: node 2 at";
     cluster.wait_for_log(VICTIM, reason).await?;
     let before = storm.acknowledged();
     pause(scale::count(800, 2000)).await;

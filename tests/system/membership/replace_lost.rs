@@ -92,7 +92,7 @@ async fn returns() -> Result<(), Failed> {
     cluster.wipe(VICTIM)?;
     cluster.kill(NodeId(2));
     let reason = format!(
-        "1 more of these members to be running and able to vote: node 2 at {}",
+        "1 more member to be running and able to vote: node 2 at {}",
         cluster.address(ALL[2])
     );
     cluster.start(VICTIM)?;
@@ -187,7 +187,7 @@ async fn lost_majority() -> Result<(), Failed> {
     cluster.restart(&[first, VICTIM]).await?;
     cluster.wait_for_log(VICTIM, "waiting for node 2 at").await?;
     cluster.start(survivor)?;
-    waits_because(port, "more of these members to be running and able to vote: node 0 at").await?;
+    waits_because(port, "1 more member to be running and able to vote: node 0 at").await?;
     cluster.wait_for_log(first, "docs/lost-majority.md").await?;
     cluster.kill(survivor);
     cluster.wait_for_log(VICTIM, "not replacing the store").await?;
@@ -319,7 +319,7 @@ async fn set_aside() -> Result<(), Failed> {
     fs::remove_dir_all(&aside)?;
     cluster.kill(NodeId(2));
     cluster.start(VICTIM)?;
-    waits_because(ports.port(0), "1 more of these members to be running and able to vote").await?;
+    waits_because(ports.port(0), "1 more member to be running and able to vote").await?;
     assert!(store.join("log").exists() && !aside.exists());
     cluster.start(NodeId(2))?;
     wait_for(ports.port(0), "/readyz", 200).await?;
@@ -360,7 +360,7 @@ async fn twin() -> Result<(), Failed> {
     let process = own.spawn(VICTIM, &mut own.offline(&line))?;
     own.wait_for_log(VICTIM, "addresses belong to several clusters").await?;
     own.kill_all(&[NodeId(0), NodeId(2)]);
-    let waiting = "1 more of these members to be running and able to vote: node 0 at";
+    let waiting = "1 more member to be running and able to vote: node 0 at";
     own.wait_for_log(VICTIM, waiting).await?;
     assert!(!own.log(VICTIM).contains(REPLACED));
     drop(process);

@@ -59,7 +59,7 @@ fn ann(cluster: &TestCluster, variables: &[(&str, &str)]) -> Result<PtySession, 
 /// Lets a client named bob send one line, which must take this slot, and leave.
 async fn bob(cluster: &TestCluster, slot: u64, line: &str) -> Result<(), Failed> {
     let output = piped(chat(cluster, "--name bob --verbose"), &format!("{line}\n")).await?;
-    let notice = format!("indelible: #1 decided in slot {slot}\n");
+    let notice = format!("indelible: message #1 decided in slot {slot}\n");
     assert_eq!((output.status, output.err), (0, notice));
     Ok(())
 }
@@ -287,7 +287,7 @@ async fn too_long() -> Result<(), Failed> {
     };
     assert!(first.starts_with("indelible: line 251: longer than 196"), "{report}");
     assert!(second.starts_with("indelible: line 253: longer than 196"), "{report}");
-    assert_eq!(last, "indelible: 2 input lines were not sent");
+    assert_eq!(last, "indelible: 2 input lines were not sent (see above)");
     let log = log(&cluster).await?;
     assert_eq!(log.join("\n") + "\n", printed);
     assert_eq!(log.len(), 251);

@@ -182,7 +182,9 @@ fn time_bomb() -> Result<(), Failed> {
         "{terms:?}"
     );
     let slots = texts(&browser, "#slots tr")?;
-    let skipped = format!("node {leader} left this slot empty, as requested by skipSlots.");
+    let skipped = format!(
+        "node {leader} left this slot empty, as requested by the script's skipSlots command."
+    );
     let reasons = [
         ("0 0: one In", "a majority, so it was decided."),
         ("1 no-op In", skipped.as_str()),

@@ -28,6 +28,7 @@ from indelible import (
     LockLost,
     Unavailable,
 )
+from indelible.arguments import seconds
 from indelible.writes import KEYED_WRITES
 from support import (
     GATEWAY,
@@ -234,6 +235,9 @@ def locking() -> None:
     with raises(LockLost) as caught:
         client.append("fenced", 2, fence=hold)
     assert not hold.is_held and not caught.error.may_have_applied
+    with raises(Error) as caught:
+        seconds(0, "ttl", 0.2)
+    assert caught.error.message == "`ttl` must be at least 0.2 seconds, got 0"
     assert client.holder("l/b") is None
     with client.lock(["l/a", "l/b"], wait=0, ttl=600) as later:
         assert client.holder("l/b").token == later.token > hold.token

@@ -190,7 +190,7 @@ async fn unsupported() -> Result<(), Failed> {
         (&format!("{encrypt}; mv key tls.key"), "tls.key: the key is encrypted with a passphrase"),
         (&format!("{encrypt} -traditional; mv key tls.key"), "encrypted with a passphrase"),
         ("openssl x509 -in ca.crt -outform der -out der; mv der ca.crt", "is binary, not PEM"),
-        ("cp csr tls.crt", "tls.crt: not a certificate: found a PEM block of type"),
+        ("cp csr tls.crt", "tls.crt: cannot load the certificate: found a PEM block of type"),
     ];
     let data = data()?;
     for (script, why) in cases {
