@@ -124,8 +124,9 @@ impl Diagnosis {
                 None => format!("the leader (node {node}) is slow or was just elected"),
             },
             None if self.voters < quorum => format!(
-                "only {} of them can vote, and a quorum requires {quorum}. Check the logs of new \
-                 or recovering nodes to see what they are waiting for",
+                "only {} of them can vote. New nodes must first reach all other members, and \
+                 nodes that lost their data must first catch up. Each node logs what it is \
+                 waiting for",
                 self.voters
             ),
             None => match obstacle(self.failed.iter().map(|(_, error)| error)) {

@@ -70,7 +70,7 @@ pub enum Error<E> {
         "this store has been replaced by a newer store of node {}, which now votes in its place. \
          Start the node on the newer store. If that store is lost, move this directory away and \
          run `indelible replace {} -f FILE --store DIR`. Keep this directory until `indelible \
-         audit STORE..` has verified the other stores",
+         audit STORE...` has verified the other stores",
         .0.0, .0.0
     )]
     Replaced(NodeId),
@@ -130,7 +130,7 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
             "this store and the store of node {by} have forked (their logs conflict), and the \
              members cannot tell which log is correct. Some nodes are running on old copies \
              or clones of their stores. Keep all store directories, and compare them with \
-             `indelible audit STORE..`. Stop the nodes that are running on copies, and then \
+             `indelible audit STORE...`. Stop the nodes that are running on copies, and then \
              restart each member on its original, up-to-date store"
         );
     };
@@ -138,7 +138,7 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     format!(
         "{evidence}. Either this store is outdated or node {by} is running on a cloned store; the \
          nodes cannot tell which. Keep both stores and compare them with `indelible audit \
-         STORE..`. Read \"Old copies and clones\" in docs/troubleshooting.md before you run \
+         STORE...`. Read \"Old copies and clones\" in docs/troubleshooting.md before you run \
          `indelible replace {node} -f FILE --store DIR`"
     )
 }

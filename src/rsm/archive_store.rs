@@ -424,15 +424,10 @@ impl ArchiveError {
 /// Returns the message for an IO error, with its remedy.
 fn explain(error: &io::Error, has_remedy: bool) -> String {
     // An unreadable snapshot is no fault of the disk, so the usual advice would mislead.
-    if has_remedy {
+    if has_remedy || error.kind() == io::ErrorKind::Unsupported {
         return error.to_string();
     }
-    let remedy = match error.kind() {
-        io::ErrorKind::Unsupported => return error.to_string(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Free up disk space",
-        _ => "Check the disk",
-    };
-    format!("{error}. {remedy}, then restart the node")
+    format!("{error}. Check the disk and its free space, then restart the node")
 }
 
 impl Default for Extent {
@@ -542,8 +537,7 @@ mod tests {
         assert_eq!(explained(io::ErrorKind::Unsupported), "cause");
         assert_eq!(
             explained(io::ErrorKind::StorageFull),
-            "cause. Free up disk space, then restart the node"
+            "cause. Check the disk and its free space, then restart the node"
         );
-        assert_eq!(explained(io::ErrorKind::Other), "cause. Check the disk, then restart the node");
     }
 }

@@ -51,11 +51,10 @@ pub(crate) fn count_differences(expected: &[u8], answer: &[u8]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     if missing > 0 {
-        let _ = write!(text, "\n      missing lines: {missing} of {}", expected.len());
+        let _ = write!(text, "\n      missing lines: {missing} of {} expected", expected.len());
     }
     if extra > 0 {
-        let _ =
-            write!(text, "\n      extra lines: {extra} (the output has {} in total)", answer.len());
+        let _ = write!(text, "\n      extra lines: {extra} of {} printed", answer.len());
     }
     text
 }
@@ -134,8 +133,8 @@ mod tests {
     #[test]
     fn missing_and_extra_repeats_are_counted() {
         let counted = |answer: &[u8]| count_differences(b"a\nb\na\nb\n", answer).trim().to_owned();
-        assert_eq!(counted(b"a\nb\n"), "missing lines: 2 of 4");
-        assert_eq!(counted(b"a\nb\na\nb\nb\n"), "extra lines: 1 (the output has 5 in total)");
+        assert_eq!(counted(b"a\nb\n"), "missing lines: 2 of 4 expected");
+        assert_eq!(counted(b"a\nb\na\nb\nb\n"), "extra lines: 1 of 5 printed");
         assert_eq!(counted(b"b \nb\na\na"), "");
     }
 

@@ -8,7 +8,7 @@ use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
 use crate::cluster::{Access, Cluster, is_name};
-use crate::net::tls::{Certificate, Expiry, date};
+use crate::net::tls::{Certificate, Expiry, describe_expiry};
 use crate::paxos::NodeId;
 use crate::text::terminal::harmless;
 use crate::tools::certs::{self, Error, Folder, Issued, RENEW_WITHIN, Renewal};
@@ -160,7 +160,8 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     }
     print(&rows)?;
     if authority.expiry.at <= SystemTime::now() + RENEW_WITHIN {
-        tracing::warn!("{}", expiry_warning(authority.expiry.at, SystemTime::now()));
+        let expiry = describe_expiry(authority.expiry.at, SystemTime::now());
+        tracing::warn!("the CA certificate {expiry}; to replace the CA, see docs/security.md");
     }
     let outdated = folder.outdated_clients();
     if !outdated.is_empty() {
@@ -244,12 +245,6 @@ fn row(name: &str, issued: Issued) -> (PathBuf, String) {
     (issued.folder, line)
 }
 
-/// Returns the warning for a CA certificate that expires at `at`.
-fn expiry_warning(at: SystemTime, now: SystemTime) -> String {
-    let verb = if at <= now { "expired" } else { "expires" };
-    format!("the CA certificate {verb} on {}; to replace the CA, see docs/security.md", date(at))
-}
-
 /// Returns the expiry date of a certificate, and whether it is new.
 fn until(issued: &Issued) -> String {
     let state = match issued.renewal {
@@ -316,20 +311,6 @@ impl From<Error> for Failure {
                      existing members and clients will not trust"
                 ),
             ),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_warning_says_whether_the_ca_has_expired() {
-        let at = SystemTime::UNIX_EPOCH + Duration::from_secs(1);
-        let rest = "on 1970-01-01; to replace the CA, see docs/security.md";
-        for (now, verb) in [(SystemTime::UNIX_EPOCH, "expires"), (at, "expired")] {
-            assert_eq!(expiry_warning(at, now), format!("the CA certificate {verb} {rest}"));
         }
     }
 }

@@ -55,7 +55,7 @@ async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> 
         || unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)");
     let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     let unknown = "timed out waiting for a majority of the members to report their system time \
-                   (requires release 0.4.0 or later)";
+                   (members older than release 0.4.0 do not report it)";
     let before = wait_until(&mut leader, |_| true, unknown).await?;
     if !sets_back {
         return Ok(describe(&before));

@@ -89,9 +89,7 @@ impl Output {
                 let object = json!({
                     "result": "deadlock", "cycle": edges, "left_out": left_out,
                 });
-                let held = |edge: &Edge| WaitEdge { edge: edge.clone(), is_reserved: false };
-                let waits: Vec<WaitEdge> = cycle.iter().map(held).collect();
-                (Status::Busy, deadlock_line(&waits, left_out), object)
+                (Status::Busy, format!("deadlock: {}", cycle_line(&cycle, left_out)), object)
             }
             Outcome::Refused(refusal) => return self.invalid(refusal),
             Outcome::Granted(_) => unreachable!("a granted request is not a failure"),
@@ -215,7 +213,7 @@ impl Output {
 
     /// Returns the deadlock failure for a wait-for cycle through an enclosing `lock` command.
     pub(super) fn nested_deadlock(self, cycle: &[WaitEdge]) -> Failure {
-        let line = deadlock_line(cycle, 0);
+        let line = format!("deadlock: {}", waits_line(cycle, 0));
         let edges: Vec<Value> = cycle.iter().map(|step| edge_object(&step.edge)).collect();
         let object = json!({ "result": "deadlock", "cycle": edges, "left_out": 0 });
         self.failure(Status::Busy, &line, &object)
@@ -391,38 +389,17 @@ pub(super) fn by_object(by: &By, left: Option<Duration>) -> Value {
     }
 }
 
-/// Formats a cycle as an error message, with one clause per edge. An edge that does not begin where
-/// the previous one ends is a nested command's.
-fn deadlock_line(cycle: &[WaitEdge], left_out: u64) -> String {
-    let mut clauses = Vec::new();
-    let mut previous: Option<&Edge> = None;
-    for (at, WaitEdge { edge, is_reserved }) in cycle.iter().enumerate() {
-        if left_out > 0 && at + 1 == cycle.len() {
-            clauses.push(format!("({left_out} more not shown)"));
-            previous = None;
-        }
-        let who = match previous.replace(edge) {
-            None => named(&edge.label, edge.session),
-            Some(last) if last.holder == edge.session => named(&last.holder_label, last.holder),
-            Some(last) => format!("a command run by {}", named(&last.holder_label, last.holder)),
-        };
-        let how = if *is_reserved { "queued behind" } else { "held by" };
-        let holder = named(&edge.holder_label, edge.holder);
-        clauses.push(format!("{who} waits for \"{}\" ({how} {holder})", harmless(&edge.name)));
-    }
-    if let Some(last) = previous.filter(|last| last.holder != cycle[0].edge.session) {
-        let parent = named(&last.holder_label, last.holder);
-        clauses.push(format!("{parent} waits for this command to exit"));
-    }
-    format!("deadlock: {}", clauses.join("; "))
+/// Formats a cycle, as in `ann waits for "b", held by bob, who waits for "a", held by ann`.
+pub(super) fn cycle_line(cycle: &[Edge], left_out: u64) -> String {
+    let held = |edge: &Edge| WaitEdge { edge: edge.clone(), is_reserved: false };
+    waits_line(&cycle.iter().map(held).collect::<Vec<_>>(), left_out)
 }
 
-/// Formats a cycle as a result of `--script`, whose wording is fixed: `ann waits for "b", held by
-/// bob, who waits for "a", held by ann`.
-pub(super) fn cycle_line(cycle: &[Edge], left_out: u64) -> String {
+/// Formats a cycle. An edge that does not begin where the previous one ends is a nested command's.
+fn waits_line(cycle: &[WaitEdge], left_out: u64) -> String {
     let mut line = String::new();
     let mut previous_holder = None;
-    for (at, edge) in cycle.iter().enumerate() {
+    for (at, WaitEdge { edge, is_reserved }) in cycle.iter().enumerate() {
         let who = match previous_holder.replace(edge.holder) {
             None => named(&edge.label, edge.session),
             Some(_) if left_out > 0 && at + 1 == cycle.len() => {
@@ -432,10 +409,11 @@ pub(super) fn cycle_line(cycle: &[Edge], left_out: u64) -> String {
             Some(_) => ", whose command".to_owned(),
         };
         let name = harmless(&edge.name);
+        let how = if *is_reserved { "in the queue behind" } else { "held by" };
         let holder = named(&edge.holder_label, edge.holder);
-        line.push_str(&format!("{who} waits for \"{name}\", held by {holder}"));
+        line.push_str(&format!("{who} waits for \"{name}\", {how} {holder}"));
     }
-    if previous_holder != cycle.first().map(|first| first.session) {
+    if previous_holder != cycle.first().map(|first| first.edge.session) {
         line.push_str(", the session that runs this command");
     }
     line
@@ -475,33 +453,3 @@ pub(crate) fn time(since_ms: u64) -> String {
 
 /// The start of the year 10000 in Unix milliseconds. RFC 3339 cannot express later times.
 const MS_MAX: u64 = 253_402_300_800_000;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn wait(session: u128, name: &'static str, holder: u128) -> WaitEdge {
-        let edge = Edge {
-            session: ClientId(session),
-            label: format!("job{session}").into(),
-            name: name.into(),
-            holder: ClientId(holder),
-            holder_label: format!("job{holder}").into(),
-        };
-        WaitEdge { edge, is_reserved: false }
-    }
-
-    #[test]
-    fn a_deadlock_has_one_clause_per_edge() {
-        assert_eq!(
-            deadlock_line(&[wait(1, "a", 2), wait(2, "b", 3), wait(6, "c", 1)], 3),
-            "deadlock: job1 waits for \"a\" (held by job2); job2 waits for \"b\" (held by job3); \
-             (3 more not shown); job6 waits for \"c\" (held by job1)"
-        );
-        assert_eq!(
-            deadlock_line(&[wait(1, "a", 2), wait(3, "b", 4)], 0),
-            "deadlock: job1 waits for \"a\" (held by job2); a command run by job2 waits for \"b\" \
-             (held by job4); job4 waits for this command to exit"
-        );
-    }
-}

@@ -44,6 +44,8 @@ use reload::{Reload, Source};
 #[doc(hidden)]
 pub use bound_id::session_id;
 #[doc(hidden)]
+#[cfg(feature = "cli")]
+pub(crate) use certificate::describe_expiry;
 pub use certificate::{Certificate, date};
 #[doc(hidden)]
 pub use handshake::{Failed, alert, connect};

@@ -387,3 +387,12 @@ fn a_denied_member_is_pointed_to_the_cluster_file() {
                     assign a new `tls_name` and certificate to node 0";
     assert_eq!(why.to_string(), expected);
 }
+
+/// Fails if a valid certificate is called expired, or the reverse.
+#[test]
+fn only_a_past_expiry_is_reported_in_the_past_tense() {
+    use super::certificate::describe_expiry;
+    let epoch = SystemTime::UNIX_EPOCH;
+    assert_eq!(describe_expiry(epoch, epoch + DAY), "expired on 1970-01-01");
+    assert_eq!(describe_expiry(epoch + DAY, epoch), "expires on 1970-01-02");
+}

@@ -145,7 +145,7 @@ async fn ask_majority<E>(
 }
 
 /// Describes the wait for `missing` of the `awaited` members.
-fn describe_wait(missing: usize, awaited: &[String]) -> String {
+pub(crate) fn describe_wait(missing: usize, awaited: &[String]) -> String {
     let noun = if missing == 1 && awaited.len() == 1 { "member" } else { "of these members" };
     format!(
         "waiting for {missing} more {noun} to be running and able to vote: {}",

@@ -27,16 +27,9 @@ pub(super) fn fresh_ballot(
 /// Checks that between two events a replica's acceptor state equals the state on its disk.
 pub(super) fn all_on_disk(state: &AcceptorState, image: &AcceptorState) -> Verdict {
     hold(state == image, "record", || {
-        let describe = |it: &AcceptorState| {
-            if state.promised() == image.promised() {
-                return format!("{it:?}");
-            }
-            it.promised().map_or("no promise".to_owned(), |it| format!("promised ballot {it}"))
-        };
         format!(
-            "the acceptor state in memory ({}) differs from the state on disk ({})",
-            describe(state),
-            describe(image)
+            "the acceptor state in memory differs from the state on disk. In memory: {state:?}. On \
+             disk: {image:?}"
         )
     })
 }
@@ -95,22 +88,4 @@ pub(super) fn is_liveness_message(message: &Message) -> bool {
         message,
         Message::Heartbeat(_) | Message::Echo(_) | Message::Canvass(_) | Message::CanvassAnswer(_)
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::paxos::Record;
-    use crate::paxos::testing::ballot;
-
-    #[test]
-    fn a_promise_that_is_not_on_disk_is_reported_without_the_other_fields() {
-        let state = AcceptorState::replay([Record::Promised(ballot(1, 0))]);
-        let broken = all_on_disk(&state, &AcceptorState::default()).expect_err("they differ");
-        assert_eq!(
-            broken.detail,
-            "the acceptor state in memory (promised ballot 1.0) differs from the state on disk (no \
-             promise)"
-        );
-    }
 }

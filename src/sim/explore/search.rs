@@ -7,10 +7,8 @@ use super::interner::{Call, Interner, MessageId, NodeStateId};
 use super::seen::{VisitedSet, fingerprint};
 use super::state::{Budget, Event, State};
 use super::{Counts, NODES_MAX, SearchOptions, World};
-use crate::node::{self, NodeInput};
 use crate::paxos::invariants::{self, Broken, Proposed, Verdict};
-use crate::paxos::{AcceptorState, Command, Envelope, NodeId, Slot};
-use crate::sim::report::trace;
+use crate::paxos::{AcceptorState, Command, NodeId, Slot};
 use crate::wire::codec;
 
 /// The number of new states between two progress reports.
@@ -243,7 +241,7 @@ impl Search {
             Event::Cut(node, call) => format!("n{node} loses power as it {}", self.describe(call)),
             Event::Lose(message_id) => {
                 let lost = &self.interner.message(*message_id).envelope;
-                format!("a message from {} to {} is lost: {}", lost.from, lost.to, summary(lost))
+                format!("a message from {} to {} is lost: {:?}", lost.from, lost.to, lost.message)
             }
         }
     }
@@ -252,7 +250,7 @@ impl Search {
         match call {
             Call::Deliver(message_id) => {
                 let envelope = &self.interner.message(*message_id).envelope;
-                format!("receives a message from {}: {}", envelope.from, summary(envelope))
+                format!("receives a message from {}: {:?}", envelope.from, envelope.message)
             }
             Call::Campaign(answers) if answers.is_empty() => {
                 "starts an election without any pre-votes from other nodes".to_owned()
@@ -272,16 +270,6 @@ impl Search {
     }
 }
 
-/// Returns the kind, ballot and slot of a message, as the simulator's trace shows them.
-fn summary(envelope: &Envelope) -> String {
-    let input = NodeInput::Event(node::Event::Message(envelope.clone()));
-    let (kind, ballot, slot) = trace::about(&input);
-    let mut parts = vec![kind.to_owned()];
-    parts.extend(ballot.map(|ballot| format!("ballot {ballot}")));
-    parts.extend(slot.map(|slot| format!("slot {slot}")));
-    parts.join(", ")
-}
-
 impl Decisions {
     fn number(&mut self, commands: Vec<Command>) -> u32 {
         let next = self.all.len() as u32;
@@ -299,19 +287,4 @@ fn images<'a>(
     nodes: &[NodeStateId],
 ) -> Vec<&'a AcceptorState> {
     nodes[..usize::from(world.members)].iter().map(|id| interner.disk(*id)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::paxos::message::Preempted;
-    use crate::paxos::testing::ballot;
-
-    #[test]
-    fn a_message_is_summarized_by_its_kind_and_ballot() {
-        let preempted = Preempted { refused: ballot(1, 1), promised: ballot(2, 0) };
-        let message = crate::paxos::Message::Preempted(preempted);
-        let envelope = Envelope { from: NodeId(0), to: NodeId(1), message };
-        assert_eq!(summary(&envelope), "Preempted, ballot 2.0");
-    }
 }

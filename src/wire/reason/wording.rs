@@ -99,7 +99,7 @@ const TEXTS: &[(&str, &str)] = &[
         "node {node} is no member: members {all..}",
         "node {node} is not a member (the members are {all..})",
     ),
-    ("node {node} does not lead", "node {node} is not the leader anymore; try again"),
+    ("node {node} does not lead", "node {node} is not the leader"),
     (
         "node {node} cannot vote yet: it lags by {count} slots",
         "node {node} cannot vote yet because it is {count} slots behind; the membership cannot \

@@ -38,7 +38,7 @@ fn command(cluster: &LocalCluster, advice: &str) -> Command {
             "BACKUP" => drop(command.arg(cluster.folder().join("last.backup"))),
             "ID" => drop(command.arg(VICTIM.0.to_string())),
             "DIR" | "STORE" => drop(command.arg(cluster.store(VICTIM))),
-            "STORE.." => drop(command.args((0..3).map(|node| cluster.store(NodeId(node))))),
+            "STORE..." => drop(command.args((0..3).map(|node| cluster.store(NodeId(node))))),
             _ => drop(command.arg(word)),
         }
     }

@@ -269,8 +269,8 @@ async fn close_cycle(file: &Path, how: &str) -> Result<(), Failed> {
     let held = expect(file, &["ls"], 0, "", "")?;
     assert_eq!(held.lines().count(), 4, "markers are not listed: {held}");
     let refused = c.end()?;
-    let cycle = "deadlock: in-c waits for \"a\" (held by a); a command run by a waits for \"b\" \
-                 (held by b); a command run by b waits for \"c\" (held by c); c waits for this";
+    let cycle = "deadlock: in-c waits for \"a\", held by a, whose command waits for \"b\", held \
+                 by b, whose command waits for \"c\", held by c, the session that runs this";
     assert!(String::from_utf8_lossy(&refused.stderr).contains(cycle), "{refused:?}");
     assert_eq!(refused.status.code(), Some(exit::BUSY));
     assert!(b.end()?.status.success() && a.end()?.status.success());
@@ -316,7 +316,7 @@ async fn version_1() -> Result<(), Failed> {
     until("a quorum answers", async || Ok(command(&file, &["ls"]).run()?.status == 0)).await?;
     close_cycle(&file, "").await?;
     let refused = overtake(&file, "-w 60s").await?;
-    let cycle = "(queued behind eve); eve waits for \"a\"";
+    let cycle = "in the queue behind eve, who waits for \"a\"";
     assert!(String::from_utf8_lossy(&refused.stderr).contains(cycle), "{refused:?}");
     Ok(())
 }

@@ -264,7 +264,7 @@ impl<'a> Voter<'a> {
         match vote {
             Vote::Recorded(first) if first == yes => Ok(Ok(())),
             Vote::Recorded(_) => refuse(HAS_VOTED),
-            Vote::NotJoined => refuse("Your name is in use in another window. Vote there."),
+            Vote::NotJoined => refuse("Your name is being used to vote in another window."),
             Vote::Late => {
                 let tally = self.client()?.show(id).await?.and_then(|poll| poll.tally());
                 let result = tally.map(|it| format!(": {} yes, {} no", it.yes, it.no));

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::client::admin::MemberReport;
 use crate::cluster::Cluster;
-use crate::net::tls::{NOTICE, RENEW, date};
+use crate::net::tls::{NOTICE, RENEW, describe_expiry};
 use crate::paxos::{Limits, NodeId};
 use crate::wire::client::{Alert, NodeStatus};
 use crate::wire::retention::RetentionHold;
@@ -106,15 +106,10 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
     }
     let ends = report.connections.certificate_ends.map(|at| UNIX_EPOCH + Duration::from_secs(at));
     if let Some(ends) = ends.filter(|ends| *ends <= SystemTime::now() + NOTICE) {
-        let expiry = expiry(ends, SystemTime::now());
+        let expiry = describe_expiry(ends, SystemTime::now());
         add("CertificateEnds", format!("the certificate of node {node} {expiry}: {RENEW}"));
     }
     alerts
-}
-
-fn expiry(ends: SystemTime, now: SystemTime) -> String {
-    let verb = if ends < now { "expired" } else { "expires" };
-    format!("{verb} on {}", date(ends))
 }
 
 /// Returns an alert if a majority has answered, and none of them knows a leader.
@@ -139,16 +134,4 @@ pub(super) fn leaderless(cluster: &Cluster, reports: &[MemberReport]) -> Option<
 fn hold(hold: RetentionHold) -> Alert {
     let is_suspended = hold == RetentionHold::Suspended;
     Alert::new(if is_suspended { "RetentionSuspended" } else { "RetentionWaits" }, hold.warning())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_expired_certificate_is_reported_in_the_past_tense() {
-        let next_day = UNIX_EPOCH + Duration::from_hours(24);
-        assert_eq!(expiry(UNIX_EPOCH, next_day), "expired on 1970-01-01");
-        assert_eq!(expiry(next_day, UNIX_EPOCH), "expires on 1970-01-02");
-    }
 }

@@ -11,6 +11,7 @@ use crate::cli::node::revive::Own;
 use crate::client::{LinkError, Present, Probe, admin, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::server::membership::lost_store::{self, Answer, Calls, Evidence};
+use crate::server::membership::replacement::describe_wait;
 
 /// The next step of a member without a usable store.
 #[derive(Debug)]
@@ -52,8 +53,7 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
     // A first start with a leftover id looks like the loss of all volumes. A voter or an old store
     // shows that there is data, which a new cluster would not have.
     let may_be_first_start = !loss.has_store() && answers.iter().all(|it| !it.status.votes);
-    let may_have_leftover_id = may_be_first_start && named.given_id().is_some();
-    if may_have_leftover_id {
+    if may_be_first_start && named.given_id().is_some() {
         reason = format!(
             "{reason}. The value of {} indicates that the cluster already exists. Remove that \
              setting only to start a new, empty cluster or to restore a backup",
@@ -62,9 +62,6 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
     }
     if let Some(refusal) = refusal {
         return Ok(Step::Wait(format!("{refusal}. Still {reason}")));
-    }
-    if may_have_leftover_id {
-        return Ok(Step::Wait(format!("{reason} (see docs/members.md)")));
     }
     Ok(Step::Wait(format!(
         "{reason}. If members have left or moved, restart with an up-to-date cluster file. \
@@ -136,29 +133,5 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
 
 fn awaiting<'a>(missing: usize, members: impl Iterator<Item = &'a Member>) -> String {
     let places: Vec<_> = members.map(|it| format!("node {} at {}", it.id.0, it.address)).collect();
-    let noun = if missing == 1 && places.len() == 1 { "member" } else { "of these members" };
-    format!(
-        "waiting for {missing} more {noun} to be running and able to vote: {}",
-        places.join(", ")
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::paxos::NodeId;
-
-    #[test]
-    fn a_single_missing_member_is_named_in_the_singular() {
-        let member = |id| Member { id: NodeId(id), address: format!("a:{id}"), witness: false };
-        assert_eq!(
-            awaiting(1, [member(2)].iter()),
-            "waiting for 1 more member to be running and able to vote: node 2 at a:2"
-        );
-        assert_eq!(
-            awaiting(1, [member(1), member(2)].iter()),
-            "waiting for 1 more of these members to be running and able to vote: node 1 at a:1, \
-             node 2 at a:2"
-        );
-    }
+    describe_wait(missing, &places)
 }

@@ -56,8 +56,8 @@ impl Evidence {
             }
             (Some(node), _) if self.is_handing_over => format!("it has handed over to node {node}"),
             (_, Some((_, stall))) if has_majority || successor.is_some() => format!(
-                "its event loop stalled for {} ms. Check for a slow state machine, a slow disk, a \
-                 paused process or an overloaded machine",
+                "its event loop stalled for {} ms. Look for a slow method of the state machine, a \
+                 slow disk, a paused process or an overloaded machine",
                 stall.as_millis()
             ),
             (Some(node), _) => format!("node {node} has begun a later view"),
