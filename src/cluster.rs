@@ -433,7 +433,7 @@ impl Cluster {
             let name = file.cluster;
             return Err(format!(
                 "the cluster name \"{name}\" ends with a suffix that is reserved for a service, \
-                 such as /lock or /poll: choose a different name"
+                 such as /lock or /poll; choose a different name"
             ));
         }
         let service = file.service.service();

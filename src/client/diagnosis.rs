@@ -8,6 +8,7 @@ use super::admin::{self, MemberReport};
 use super::link::{LinkError, SLOW_LOOKUP};
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::net::dns;
+use crate::node::list_ids;
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Role;
 
@@ -134,8 +135,8 @@ impl Diagnosis {
                 Some(error) if !error.is_other_cluster() => {
                     format!("none of them is the leader. {error}")
                 }
-                _ => "there is no leader: an election is in progress, or they cannot reach each \
-                      other"
+                _ => "none of them is the leader. Either an election is in progress, or the \
+                      nodes cannot reach each other"
                     .to_owned(),
             },
         };
@@ -143,45 +144,35 @@ impl Diagnosis {
     }
 
     fn advice_without_majority(&self) -> String {
-        let Diagnosis { members, quorum, .. } = *self;
         let silent = self.nodes_with(LinkError::is_silence);
         let emptied = self.nodes_with(LinkError::is_empty_store);
-        if silent.len() == members {
+        if silent.len() == self.members {
             let start = "No node is responding; start the nodes, or check their addresses";
             return format!("{start}. {LOST_MAJORITY}");
         }
-        let mut advice = format!("A quorum requires {quorum} of {members} members");
-        let causes = [
-            clause(&emptied, "has an empty store", "have empty stores"),
-            clause(&silent, "is not responding", "are not responding"),
-        ];
-        let causes: Vec<String> = causes.into_iter().flatten().collect();
-        if !causes.is_empty() {
-            advice += &format!(", but {}", causes.join(" and "));
-        }
-        match silent.len() {
-            0 => (),
-            1 => advice += ". Start the unresponsive node",
-            _ => advice += ". Start the unresponsive nodes",
-        }
-        match self.obstacle() {
-            Some(refusal) => format!("{advice}. {refusal}"),
-            None => format!("{advice}. {LOST_MAJORITY}"),
-        }
+        let mut sentences = Vec::new();
+        sentences.extend(describe_nodes(&emptied, "has an empty store", "have empty stores"));
+        sentences.extend(describe_nodes(
+            &silent,
+            "is not responding; start it",
+            "are not responding; start them",
+        ));
+        sentences.push(self.obstacle().map_or(LOST_MAJORITY.to_owned(), ToString::to_string));
+        sentences.join(". ")
     }
 
-    fn nodes_with(&self, has_error: fn(&LinkError) -> bool) -> Vec<String> {
+    fn nodes_with(&self, has_error: fn(&LinkError) -> bool) -> Vec<NodeId> {
         let failed = self.failed.iter().filter(|(_, error)| has_error(error));
-        failed.map(|(node, _)| node.0.to_string()).collect()
+        failed.map(|(node, _)| *node).collect()
     }
 }
 
-/// Returns a clause such as `nodes 1 and 2 are not responding`, or `None` if there are no nodes.
-fn clause(nodes: &[String], singular: &str, plural: &str) -> Option<String> {
+/// Returns a sentence such as `Nodes 1 and 2 have empty stores`, or `None` if there are no nodes.
+fn describe_nodes(nodes: &[NodeId], singular: &str, plural: &str) -> Option<String> {
     match nodes {
         [] => None,
-        [node] => Some(format!("node {node} {singular}")),
-        [rest @ .., last] => Some(format!("nodes {} and {last} {plural}", rest.join(", "))),
+        [NodeId(node)] => Some(format!("Node {node} {singular}")),
+        _ => Some(format!("Nodes {} {plural}", list_ids(nodes))),
     }
 }
 
@@ -223,13 +214,18 @@ mod tests {
         // The members, the cause, and whether the advice names a lost majority, and the twin.
         let cases = [
             ("ddd", "No node is responding; start", true, false),
-            ("d.d", "nodes 0 and 2 are not responding. Start the unresponsive nodes.", true, false),
-            ("ed.", "but node 0 has an empty store and node 1 is not responding.", true, false),
-            ("ee.", "2 of 3 members, but nodes 0 and 1 have empty stores. If", true, false),
+            ("d.d", "Nodes 0 and 2 are not responding; start them.", true, false),
+            ("ed.", "Node 0 has an empty store. Node 1 is not responding;", true, false),
+            ("ee.", "Nodes 0 and 1 have empty stores. If", true, false),
             ("rdr", "requires TLS", false, false),
             ("trr", "requires TLS", false, false),
-            ("td.", "but node 1 is not responding. Start the unresponsive node.", false, true),
-            ("t..", "2 of 3 nodes are reachable, but there is no leader", false, false),
+            ("td.", "Node 1 is not responding; start it.", false, true),
+            (
+                "t..",
+                "2 of 3 nodes are reachable, but none of them is the leader. Either",
+                false,
+                false,
+            ),
         ];
         for (members, cause, names_loss, names_twin) in cases {
             let advice = advice(members, None);

@@ -28,7 +28,7 @@ use crate::wire::reason::{BY_CLIENT, Reason, with_address};
 pub(super) const EMPTY_STORE: &str = "its store is empty, so it cannot vote";
 
 /// The ends of the errors for a host name that resolves too late, or not at all.
-pub(super) const SLOW_LOOKUP: &str = "the DNS lookup is slow; check the name servers";
+pub(super) const SLOW_LOOKUP: &str = "the DNS lookup took too long; check the name servers";
 const FAILED_LOOKUP: &str = "check the host name and the name servers. If the host is a container, \
     its name resolves only while it is running";
 

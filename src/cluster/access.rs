@@ -57,7 +57,7 @@ impl Permissions {
 
 /// The error message for an invalid certificate name.
 const INVALID_NAME: &str =
-    "is not a valid certificate name: use only lowercase letters, digits, hyphens and dots";
+    "is not a valid certificate name; use only lowercase letters, digits, hyphens and dots";
 
 impl Access {
     /// Returns the default certificate names for a cluster without a file, and no admins.

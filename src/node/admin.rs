@@ -100,7 +100,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let Ok(plan) = self.executor.archive().attempt(|| planner.plan(order)) else {
             let passes = !self.unrepaired().any(|part| part.is_lost);
             let why = format!(
-                "the retention command must read history that is corrupted on node {node}. Run \
+                "the retention command failed because the history is corrupted on node {node}. Run \
                  `indelible status` for details"
             );
             return Err(NoChange { why, passes });
@@ -138,7 +138,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Says why this node cannot propose the command now.
     pub(crate) fn set_time_back(&mut self) -> Result<(), String> {
         let node = self.replica.config().node.0;
-        let not_now = |_| format!("node {node} is not the leader: try again");
+        let not_now = |_| format!("node {node} is not the leader; try again");
         let mut proposer = self.replica.proposer().map_err(not_now)?;
         let config = proposer.replica().config();
         proposer.propose(self.clocks.set_back(config, &self.executor, &self.peers)?);

@@ -76,10 +76,10 @@ pub enum Error<E> {
     Replaced(NodeId),
     /// This store is empty, but another member has recorded an earlier store of this node.
     #[error(
-        "node {} has a record of a previous store of node {}, but this store is empty: voting with \
-         it could undo acknowledged writes. If the previous store still exists, start the node on \
-         that store. {}",
-        by.0, node.0, remedy(*node, *members)
+        "cannot start node {} on an empty store, because node {} reports that it has run before. \
+         Voting without its data could lose acknowledged writes. If the previous store still \
+         exists, start the node on that store. {}",
+        node.0, by.0, remedy(*node, *members)
     )]
     Unadmitted {
         /// The node that the store belongs to.
@@ -148,21 +148,20 @@ fn remedy(node: NodeId, members: u16) -> String {
     // A replacement needs a majority without the lost store, which two members do not have.
     if members > 2 {
         return format!(
-            "If the previous store is lost, run `indelible replace {} -f FILE --store DIR`. \
+            "If it is lost, run `indelible replace {} -f FILE --store DIR`. \
              {LOST_MAJORITY}",
             node.0
         );
     }
     if members == 1 {
         return format!(
-            "If the previous store is lost, first update this node's cluster file with `indelible \
-             members --write FILE` (the file lists one member, but the cluster has grown). Then \
-             run `indelible replace {} -f FILE --store DIR` with a new directory",
+            "If it is lost, update the outdated cluster file with `indelible members --write \
+             FILE`, then run `indelible replace {} -f FILE --store DIR` with a new directory",
             node.0
         );
     }
     format!(
-        "If the previous store is lost, the member cannot be replaced, because the cluster has \
+        "If it is lost, the member cannot be replaced, because the cluster has \
          only two members. Keep the other member's store, back it up with `indelible backup \
          --from-store DIR --to BACKUP`, and restore the backup as a new cluster. {LOST_MAJORITY}"
     )

@@ -90,7 +90,7 @@ impl<M: StateMachine> Planner<'_, M> {
         let nodes = if older.is_empty() { unheard } else { older };
         let plural = if nodes.len() > 1 { "s" } else { "" };
         Err(format!(
-            "retention requires release 0.4.0 or later on every member: {step} node{plural} {}",
+            "retention requires release 0.4.0 or later on every member; {step} node{plural} {}",
             list(&nodes)
         ))
     }

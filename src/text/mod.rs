@@ -32,7 +32,7 @@ pub struct Unreadable {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
     /// The line holds a byte that is not valid UTF-8 at its place.
-    #[error("byte 0x{0:02x} is not valid UTF-8: save the file as UTF-8")]
+    #[error("byte 0x{0:02x} is not valid UTF-8; save the file as UTF-8")]
     NotUtf8(u8),
     /// The line holds a zero byte, which never occurs in text.
     #[error("found a NUL byte: the input is not UTF-8 or UTF-16 text")]

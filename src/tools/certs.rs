@@ -42,8 +42,8 @@ pub(crate) enum Error {
     #[error("{} contains ca.key but no ca.crt", .0.display())]
     OnlyKey(PathBuf),
     #[error(
-        "the directory {} belongs to cluster \"{cluster}\" and has no certificates for the members \
-         that you configured",
+        "the directory `{}` belongs to cluster \"{cluster}\" and has no certificates for the \
+         members that you configured",
         folder.display()
     )]
     OtherCluster { folder: PathBuf, cluster: String },

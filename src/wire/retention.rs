@@ -69,7 +69,7 @@ impl RetentionHold {
         format!(
             "the cluster's clock jumped forward by {step}; {waits}. If the system clocks were \
              wrong, correct them and run `indelible clock -f FILE --set-back`. If that much time \
-             really passed, run {RESUME} to end the delay"
+             really passed, run {RESUME} to apply the jump now"
         )
     }
 }

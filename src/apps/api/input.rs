@@ -85,6 +85,9 @@ fn invalid_parameter(why: &str) -> String {
         Some((name, "number too large to fit in target type")) => {
             format!("the query parameter `{name}` is too large")
         }
+        Some((name, cause)) if !name.contains(' ') => {
+            format!("invalid query parameter `{name}`: {cause}")
+        }
         _ => format!("invalid query parameter: {why}"),
     }
 }

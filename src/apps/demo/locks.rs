@@ -81,7 +81,7 @@ impl<W: Write> LockDemo<'_, W> {
         let (number, token) = *counter.lock().map_err(|_| refuted("a session panicked"))?;
         if number != sessions * times {
             return Err(refuted(format!(
-                "mutual exclusion failed: the shared counter is {number}, expected {}",
+                "mutual exclusion was violated; the shared counter is {number}, expected {}",
                 sessions * times
             )));
         }

@@ -167,7 +167,7 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     if !outdated.is_empty() {
         let (names, out) = (outdated.join(" "), out.display());
         tracing::warn!(
-            "some client certificates are out of date: run `indelible certs client {names} --out \
+            "some client certificates are out of date; run `indelible certs client {names} --out \
              {out}`"
         );
     }
@@ -179,7 +179,7 @@ fn check_member_name(name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let line = format!(
-        "{name:?} is not a valid certificate name: use a cluster name with only lowercase letters, \
+        "{name:?} is not a valid certificate name; use a cluster name with only lowercase letters, \
          digits, hyphens and dots, or set a tls_name such as \"db1.example.com\" for each [[node]] \
          in the cluster file"
     );
@@ -200,7 +200,7 @@ fn member_names(cluster: &Cluster, access: &Access) -> BTreeMap<NodeId, String> 
 fn clients(args: &ClientArgs) -> Result<(), Failure> {
     if let Some(name) = args.names.iter().find(|name| !is_name(name)) {
         let line = format!(
-            "{name:?} is not a valid certificate name: use only lowercase letters, digits, hyphens \
+            "{name:?} is not a valid certificate name; use only lowercase letters, digits, hyphens \
              and dots"
         );
         return Err(Failure::new(Status::Usage, line));
@@ -233,7 +233,7 @@ fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<St
 /// Returns the default names of these nodes in the cluster for which the authority was created.
 fn names_by_authority(folder: &Folder<'_>, ids: &[u16]) -> Result<Vec<String>, Failure> {
     let cluster = folder.cluster().ok_or_else(|| {
-        let line = "cannot determine the cluster name from the CA certificate: pass the cluster \
+        let line = "cannot determine the cluster name from the CA certificate; pass the cluster \
                     file with -f";
         Failure::new(Status::Config, line)
     })?;
@@ -292,7 +292,7 @@ impl From<Error> for Failure {
             Error::NoAuthority(_) => Failure::new(
                 Status::Missing,
                 format!(
-                    "{error}: set --out to the directory that contains the CA, or see \
+                    "{error}; set --out to the directory that contains the CA, or see \
                      docs/security.md"
                 ),
             ),

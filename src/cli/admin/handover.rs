@@ -48,8 +48,9 @@ pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
 async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let to = to.map(|id| member(cluster, id)).transpose()?;
-    let no_leader =
-        || unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)");
+    let no_leader = || {
+        unanswered::no_quorum("timed out waiting for the leader (see `indelible status -f FILE`)")
+    };
     let (mut leader, before) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     if to == Some(before.node) {
         return Ok(format!("{} already", describe_leader(&mut leader, &before).await));

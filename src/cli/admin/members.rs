@@ -91,7 +91,7 @@ fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(),
     let (_, Some(listed)) = given_id::read_file(path)? else { return Ok(()) };
     if let Some(given) = args.given_id().filter(|given| *given != listed) {
         let line = format!(
-            "{} has cluster ID {listed}, but you specified {given}: choose a different file for \
+            "{} has cluster ID {listed}, but you specified {given}; choose a different file for \
              --write",
             path.display()
         );

@@ -127,13 +127,13 @@ pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure>
         Some((_, members)) if members.has_removed(NodeId(id)) => {
             let next = members.next_id.0;
             usage(format!(
-                "node {id} was removed, and node IDs are never reused: add a new member with \
+                "node {id} was removed, and node IDs are never reused; add a new member with \
                  `indelible join {next} -f FILE --store DIR`"
             ))
         }
         Some(_) if present.learners.iter().any(|learner| learner.id == NodeId(id)) => {
             usage(format!(
-                "node {id} is not a voting member yet, so it cannot be replaced: create a new \
+                "node {id} is not a voting member yet, so it cannot be replaced; create a new \
                  store for it with `indelible join {id} -f FILE --store DIR`"
             ))
         }
@@ -205,7 +205,7 @@ mod tests {
         let denied = failure("a:1 rejected the request: access denied for \"ann\"");
         assert_eq!(
             denied.to_string(),
-            "no response from a leader: a:1 rejected the request: access denied for \"ann\""
+            "cannot reach the leader: a:1 rejected the request: access denied for \"ann\""
         );
         assert!(denied.is(Status::NotOwner));
         let silent = failure("a:1 is unavailable: timed out");

@@ -92,7 +92,7 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
         }
         None => {
             let line = format!(
-                "the remaining members have no leader yet: keep node {} running, and run the \
+                "the remaining members have no leader yet; keep node {} running, and run the \
                  command again",
                 node.0
             );

@@ -206,7 +206,7 @@ impl Awaited {
                 let (cause, at) = (harmless(cause.as_bytes()), clock(self.since));
                 self.report(
                     "responses resumed",
-                    &format!("{cause}; waiting since {at}: {}", self.backlog()),
+                    &format!("no response since {at} ({}). {cause}", self.backlog()),
                 );
             }
             None if (should_warn || self.is_timed_out()) && self.diagnosis.is_none() => {
@@ -227,7 +227,7 @@ impl Awaited {
         if diagnosis.has_majority() {
             self.report(
                 "responses resumed",
-                &format!("waiting since {at}: {what}. {}", diagnosis.advice()),
+                &format!("no response since {at} ({what}). {}", diagnosis.advice()),
             );
         } else {
             self.report("quorum restored", &format!("no quorum since {at}: {what}"));

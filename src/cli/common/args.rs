@@ -220,7 +220,7 @@ impl ClusterArgs {
         match (self.replicas.is_empty(), self.peer.is_empty(), file) {
             (true, true, Some(file)) => self.read_file(file, name),
             (true, true, None) => Err(usage(
-                "no cluster specified: pass a cluster file (-f FILE) or the member addresses \
+                "no cluster specified; pass a cluster file (-f FILE) or the member addresses \
                  (--replicas)",
             )),
             (false, true, None) => {

@@ -163,7 +163,7 @@ impl RemoteArgs {
             }
             None if self.tls.is_some() => {
                 let line =
-                    "`--tls prefer` and `--tls require` need a certificate: pass --certs DIR";
+                    "`--tls prefer` and `--tls require` need a certificate; pass --certs DIR";
                 return Err(Failure::new(Status::Usage, line));
             }
             None => (),

@@ -30,7 +30,7 @@ pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what
 /// Like [`by_client`], for a client that no member refuses.
 pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
     let symptom = if diagnosis.has_majority() {
-        format!("timed out: {what}. Pending writes, if any, may still be applied")
+        format!("timed out: {what}. Unacknowledged writes may still be applied")
     } else {
         format!("no quorum is available: {what}{STATUS_HINT}")
     };
@@ -158,7 +158,7 @@ fn status_of(reason: Option<Reason>, is_final: bool) -> Status {
 
 /// Returns the failure of a client that a member refuses.
 pub(crate) fn refused(refused: &Refused, what: &str) -> Failure {
-    Failure::new(status(refused), format!("{}: {what}", harmless(refused.cause.as_bytes())))
+    Failure::new(status(refused), format!("{} ({what})", harmless(refused.cause.as_bytes())))
 }
 
 #[cfg(test)]
@@ -173,14 +173,14 @@ mod tests {
     fn the_cause_that_a_member_gave_comes_first() {
         let cause = "a:1 rejected the request: this is cluster \"hall\", not \"room\"".to_owned();
         let refused = |is_final| refused(&Refused { cause: cause.clone(), is_final }, "1 of 2");
-        assert_eq!(refused(true).to_string(), format!("{cause}: 1 of 2"));
+        assert_eq!(refused(true).to_string(), format!("{cause} (1 of 2)"));
         assert!(refused(true).is(Status::Config) && refused(false).is(Status::Unavailable));
         let dead = LinkError::Unreachable("b:1".to_owned(), "no".to_owned());
         let full = LinkError::Refused("a:1".to_owned(), "it is full\u{1b}".to_owned());
         let nobody = by_members([&dead], "0 of 2").to_string();
         assert_eq!(nobody, "no quorum: 0 of 2");
         let both = by_members([&dead, &full], "0 of 2");
-        assert_eq!(both.to_string(), "a:1 rejected the request: it is full\\u{1b}: 0 of 2");
+        assert_eq!(both.to_string(), "a:1 rejected the request: it is full\\u{1b} (0 of 2)");
     }
 
     /// Fails if a timeout gets no diagnosis, or if a diagnosis is decided by the text of a failure.

@@ -68,7 +68,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
     if !Store::exists(&args.store) {
         let listed = || cluster.member(node).map(|member| member.address.clone());
         let Some(address) = args.run.address.clone().or_else(listed) else {
-            let line = "the new member has no address: pass --address HOST:PORT so that the other \
+            let line = "the new member has no address; pass --address HOST:PORT so that the other \
                         members can reach it";
             return Err(Failure::new(Status::Usage, line));
         };
@@ -108,7 +108,7 @@ async fn check(own: &Own<'_>, newcomer: &Newcomer) -> Result<Present, Failure> {
     let is_same = |other: &&Member| other.id != *node && other.address == *address;
     if let Some(other) = present.all().iter().find(is_same) {
         let line =
-            format!("{address} is already used by node {}: pass a different address", other.id.0);
+            format!("{address} is already used by node {}; pass a different address", other.id.0);
         return Err(Failure::new(Status::Usage, line));
     }
     if !is_witness {

@@ -176,7 +176,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let _ = timeout(STOP_TIMEOUT, revival::stop(&args.dir, &cluster)).await;
         for NodeId(id) in members_with_open_store(&args.dir, &cluster) {
             logging::print_warning(&format!(
-                "node {id} is still running: stop it from the terminal or program that started it"
+                "node {id} is still running; stop it from the terminal or program that started it"
             ));
         }
         let written = page.map_or(Ok(()), |page| recording::finish(&page, journal));
@@ -193,7 +193,7 @@ fn check_folder(dir: &Path) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    let line = format!("{} is {what}: pass a cluster directory or a new directory", dir.display());
+    let line = format!("{} is {what}; pass a cluster directory or a new directory", dir.display());
     Err(Failure::new(Status::Usage, line))
 }
 
@@ -252,7 +252,7 @@ fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let election = election.map(|election| format!("--election {election}"));
     if let Some(flag) = port.or(members).or(service).or(failures).or(witness).or(election) {
         let line = format!(
-            "{flag} does not match the existing cluster in {}: omit the flag, or choose a \
+            "{flag} does not match the existing cluster in {}; omit the flag, or choose a \
              different directory",
             args.dir.display()
         );
@@ -276,7 +276,7 @@ fn reserve_ports(
     };
     let listen = |address: &str, advice: &str| match listener::listen(address) {
         Err(listener::Error::Taken(address)) => {
-            Err(Failure::new(Status::Unavailable, format!("{address} is in use: {advice}")))
+            Err(Failure::new(Status::Unavailable, format!("{address} is in use; {advice}")))
         }
         listener => listener.map_err(|error| Failure::new(Status::Unavailable, error)),
     };

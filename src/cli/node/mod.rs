@@ -359,7 +359,7 @@ fn check_log_file(path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let line = format!(
-        "{} is not a node's log file and was left unchanged: pass a different file to --log-file",
+        "{} is not a node's log file and was left unchanged; pass a different file to --log-file",
         path.display()
     );
     Err(Failure::new(Status::Config, line))

@@ -270,7 +270,10 @@ impl ClusterIdentity {
         let census = Census::take(self, listed, timeout, Tally::has_majority).await;
         match self.directory.with_choice(|choice| choice.on_tally(&census.tally)) {
             Some(Effect::Warn(doubt)) => {
-                tracing::warn!("using an unverified cluster: {}", describe_doubt(&doubt));
+                tracing::warn!(
+                    "continuing without verifying the cluster's identity: {}",
+                    describe_doubt(&doubt)
+                );
             }
             Some(Effect::Yield(successor)) => {
                 self.directory.yield_to(successor);

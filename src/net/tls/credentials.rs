@@ -79,7 +79,7 @@ pub(super) fn read_pair(
     }
     if chain.0.iter().map(|der| der.len()).sum::<usize>() > CHAIN_KIB_MAX << 10 {
         let why = format!(
-            "the certificate chain is larger than {CHAIN_KIB_MAX} KiB: keep only the certificate \
+            "the certificate chain is larger than {CHAIN_KIB_MAX} KiB; keep only the certificate \
              and its issuers"
         );
         return Err(wrong(file, &why));
@@ -237,5 +237,5 @@ fn without_pair(folder: &Path) -> Error {
         1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
         _ => format!("use a certificate directory such as {}", good[..SHOWN_MAX].join(", ")),
     };
-    Error::Missing(format!("`{}` {what}: {way}", folder.display()))
+    Error::Missing(format!("`{}` {what}; {way}", folder.display()))
 }

@@ -49,14 +49,14 @@ pub(super) fn fault(error: &Error) -> String {
             ..
         } => {
             let name = Oid::from_der(id).map_or("unknown".to_owned(), |(_, oid)| name_of(&oid));
-            invalid(&format!("the signature algorithm ({name}) is not supported: {SIGNATURES}"))
+            invalid(&format!("the signature algorithm ({name}) is not supported; {SIGNATURES}"))
         }
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            invalid(&format!("the issuing CA uses a key algorithm that is not supported: {KEYS}"))
+            invalid(&format!("the issuing CA uses a key algorithm that is not supported; {KEYS}"))
         }
         CertificateError::BadEncoding => invalid("malformed X.509 encoding"),
         CertificateError::Other(rule) => invalid(&format!(
-            "X.509 validation failed ({rule}): check the certificate with `openssl verify`"
+            "X.509 validation failed ({rule}); check the certificate with `openssl verify`"
         )),
         fault => invalid(&fault.to_string()),
     }
@@ -96,15 +96,15 @@ pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &E
 pub(super) fn key_fault(certificate: &Certificate) -> String {
     let unsupported = certificate.parsed().and_then(|parsed| unsupported_key(&parsed, 4096));
     unsupported
-        .unwrap_or(format!("the key is corrupted, or its algorithm is not supported: {KEYS}"))
+        .unwrap_or(format!("the key is corrupted, or its algorithm is not supported; {KEYS}"))
 }
 
 /// Describes a flaw for which rustls rejects this leaf certificate, regardless of its issuer.
 fn unsupported_form(parsed: &X509Certificate<'_>) -> Option<String> {
     if parsed.version() != X509Version::V3 {
         return Some(
-            "the certificate uses X.509 version 1, which cannot contain a host name: have it \
-             reissued with the subjectAltName extension"
+            "the certificate uses X.509 version 1, which cannot contain a host name; reissue it \
+             with the subjectAltName extension"
                 .to_owned(),
         );
     }
@@ -143,7 +143,7 @@ fn unsupported_key(parsed: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<
         }
         _ => algorithm,
     };
-    Some(format!("the key algorithm ({found}) is not supported: {KEYS}"))
+    Some(format!("the key algorithm ({found}) is not supported; {KEYS}"))
 }
 
 /// Returns the short name of an object identifier, or else its numbers.

@@ -138,9 +138,9 @@ impl State {
                 ),
                 Some(Reason::OtherMember) => {
                     let expected = self.access.name_of(node);
-                    format!("the certificate is for {names}, not for {expected}: {remedy}")
+                    format!("the certificate is for {names}, not for {expected}; {remedy}")
                 }
-                _ => format!("{}: {remedy}", readable(&reason)),
+                _ => format!("{}; {remedy}", readable(&reason)),
             };
             wrong(folder, &message)
         })

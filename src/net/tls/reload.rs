@@ -199,7 +199,7 @@ impl Tls {
             None => RENEW,
         };
         (expiry.at <= now + NOTICE).then(|| {
-            format!("the certificate in {folder} {ends} on {}: {remedy}", expiry.describe())
+            format!("the certificate in {folder} {ends} on {}; {remedy}", expiry.describe())
         })
     }
 }

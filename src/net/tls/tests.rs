@@ -119,7 +119,7 @@ fn a_wrong_folder_is_refused_with_the_reason() {
     write(folder.path(), trusted, &of_another, &of_another);
     let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
     let why = tls.check_own(NodeId(0)).expect_err("another node").to_string();
-    let expected = "the certificate is for node-1.room, not for node-0.room: use this node's own \
+    let expected = "the certificate is for node-1.room, not for node-0.room; use this node's own \
                     certificate directory, or create one with `indelible certs node 0 -f FILE`";
     assert!(why.ends_with(expected), "{why}");
 }
@@ -140,7 +140,7 @@ fn a_wrong_folder_leads_to_the_right_one() {
     ];
     for (wrong, what) in cases {
         let why = Tls::read(Mode::Require, &wrong, &cluster(), None).expect_err("refused");
-        let expected = format!("`{}` {what}: use {}", wrong.display(), right.display());
+        let expected = format!("`{}` {what}; use {}", wrong.display(), right.display());
         assert_eq!(why.to_string(), expected);
     }
 }

@@ -101,7 +101,7 @@ pub(super) fn check_readable(snapshot: &FrozenSnapshot, protocol: u16) -> Result
     if protocol >= RETENTION || !snapshot.head.sessions.is_extended() {
         return Ok(());
     }
-    Err("the cluster uses history retention, which releases before 0.4.0 do not support: upgrade \
+    Err("the cluster uses history retention, which releases before 0.4.0 do not support; upgrade \
         the binary that creates the backup"
         .to_owned())
 }

@@ -45,7 +45,7 @@ const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// No leader answered in time. The change may still take effect.
-    #[error("no response from a leader: {0}")]
+    #[error("cannot reach the leader: {0}")]
     NoAnswer(String),
     /// The leader refuses the change.
     #[error("{}", readable(.0))]
@@ -121,7 +121,7 @@ pub async fn change_members(
                     Err(error) => ChangeError::NoAnswer(error.to_string()),
                 }
             }
-            Ok(_) => ChangeError::NoAnswer("no reachable member is the leader".to_owned()),
+            Ok(_) => ChangeError::NoAnswer("timed out waiting for an election".to_owned()),
             Err(error) => error,
         };
         if Instant::now() >= until {
@@ -216,7 +216,7 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
     // The resolver takes `0` for 0.0.0.0.
     if host == "0" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified()) {
         return Err(format!(
-            "{address} is a wildcard address, which other machines cannot use to reach this node: \
+            "{address} is a wildcard address, which other machines cannot use to reach this node; \
              pass it as --listen, and pass this machine's address as --address"
         ));
     }

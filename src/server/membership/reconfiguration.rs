@@ -30,7 +30,7 @@ impl Reconfigurations {
         let members = match node.members_after(change) {
             _ if present != seen => Err(transient_error(format!(
                 "the request was based on membership version {seen}, but the current version is \
-                 {present}: check the members and try again"
+                 {present}; check the members and try again"
             ))),
             Ok(_) if self.0.is_some() => Err(Unchanged::Busy.into()),
             Ok(members) => with_addresses(members, change, book),
@@ -61,7 +61,7 @@ impl Reconfigurations {
         } else if replica.is_changing() {
             return;
         } else {
-            Err("the leader changed during the request: run `indelible members` to see the outcome")
+            Err("the leader changed during the request; run `indelible members` to see the outcome")
         };
         if let Some((_, done)) = self.0.take() {
             let _ = done.send(result.map_err(|why| transient_error(why.to_owned())));

@@ -373,7 +373,7 @@ pub(crate) fn open_to_append(path: &Path) -> Result<File, Error> {
     let failed = |error| Error::Io { path: path.to_owned(), error };
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(failed(io::Error::other(
-            "cannot write a log or trace here: not a regular file",
+            "cannot be used for output because it is not a regular file",
         )));
     }
     let file = File::options().read(true).append(true).create(true).open(path);

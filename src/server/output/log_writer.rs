@@ -166,7 +166,7 @@ impl Writer {
             }
             Err(error) => tracing::warn!(
                 target: LOG_TARGET,
-                "cannot open a new log file: {error}; continuing to append to the old file"
+                "cannot open a new log file, so the old one remains in use: {error}"
             ),
         }
     }

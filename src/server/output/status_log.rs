@@ -82,7 +82,7 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 "a process running as node {} reported votes or decisions that conflict with this \
-                 node's store: check whether either node is running from a clone or an old disk \
+                 node's store; check whether either node is running from a clone or an old disk \
                  image",
                 peer.0
             );

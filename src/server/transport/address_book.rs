@@ -424,7 +424,7 @@ impl AddressBook {
         if protocol >= TIME_CHECKS || !*self.needs_time_checks.borrow() {
             return Ok(());
         }
-        Err("the cluster uses clock jump detection, which releases before 0.5.0 do not support: \
+        Err("the cluster uses clock jump detection, which releases before 0.5.0 do not support; \
              upgrade the connecting node"
             .to_owned())
     }
@@ -437,7 +437,7 @@ impl AddressBook {
         }
         Err(format!(
             "the cluster has activated service version {active}, which releases before 0.4.0 do \
-             not support: upgrade the connecting node or client"
+             not support; upgrade the connecting node or client"
         ))
     }
 

@@ -10,6 +10,7 @@ use crate::sim::world::World;
 use crate::sim::world::machine::Running;
 use crate::sim::world::parties::Parties;
 use crate::sim::world::state_machine::ChatSummary;
+use crate::wire::client::NodeStatus;
 use crate::wire::cluster_id::IdState;
 
 /// The number of election timeouts within which the cluster must recover after the faults stop.
@@ -256,7 +257,7 @@ impl World {
         }
         for machine in self.cluster.iter() {
             lines.push(match (&machine.node, &machine.gone) {
-                (Some(node), _) => format!("{:?}", node.status()),
+                (Some(node), _) => format!("{} {}", machine.id, describe_status(&node.status())),
                 (None, Some(why)) => format!("{} is permanently down: {why}", machine.id),
                 (None, None) => format!("{} is not running", machine.id),
             });
@@ -376,5 +377,40 @@ fn record_slots<'a>(
         {
             history.decided(op, slot);
         }
+    }
+}
+
+/// Describes a running node for a panic message. The text follows the name of the node.
+pub(crate) fn describe_status(status: &NodeStatus) -> String {
+    let NodeStatus { decided, applied, end, .. } = status;
+    let role = match status.leader {
+        Some(leader) if leader == status.node => "is the leader".to_owned(),
+        Some(leader) => format!("follows {leader}"),
+        None => "has no leader".to_owned(),
+    };
+    let mut details = vec![format!("{decided} of {end} slots decided, {applied} applied")];
+    details.extend(status.ballot.map(|ballot| format!("ballot {ballot}")));
+    details.extend(status.holes.iter().map(|(first, end)| format!("gap at {first}..{end}")));
+    let conditions = [
+        (!status.votes, "not voting"),
+        (status.catching_up, "catching up"),
+        (status.transfer.is_some(), "fetching a snapshot"),
+    ];
+    details.extend(conditions.iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_string()));
+    format!("{role} ({})", details.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the description hides why a node makes no progress.
+    #[test]
+    fn a_status_lists_only_the_conditions_that_hold() {
+        let leader = NodeStatus::idle(0, 3, Some(0), Slot(5));
+        assert_eq!(describe_status(&leader), "is the leader (5 of 5 slots decided, 5 applied)");
+        let stuck = NodeStatus { leader: None, votes: false, end: Slot(9), ..leader };
+        let expected = "has no leader (5 of 9 slots decided, 5 applied, not voting)";
+        assert_eq!(describe_status(&stuck), expected);
     }
 }

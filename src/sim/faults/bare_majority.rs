@@ -61,7 +61,8 @@ impl World {
         let is_excused = was_changing || survivors.iter().any(is_damaged);
         assert!(
             is_excused,
-            "the majority {survivors:?} did not recover without the other nodes:\n{}",
+            "the majority ({}) did not recover without the other nodes:\n{}",
+            Vec::from_iter(survivors.iter().map(NodeId::to_string)).join(", "),
             self.status_report()
         );
         dead.into_iter().for_each(|node| self.cluster[node].gone = None);

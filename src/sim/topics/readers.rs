@@ -193,7 +193,7 @@ impl View<'_> {
     fn check_last_events(&self, topics: &Selection) -> Slot {
         let query = Query::Last { topics: topics.clone(), after: String::new() };
         let Answer::Last { events, has_more: false, end } = self.ask(&query) else {
-            panic!("failed to query the last event of each topic in {:?}", topics.0);
+            panic!("cannot query the last event of each topic in {:?}", topics.0);
         };
         let found: Vec<Slot> = events.into_iter().map(|(slot, _)| slot).collect();
         let last = |topic: &Topic| topic.readable(self.archive.first()).last().copied();
@@ -206,7 +206,7 @@ impl View<'_> {
     fn check_newest(&self, topics: &Selection, limit: u32) -> Slot {
         let query = Query::Before { topics: topics.clone(), before: None, limit };
         let Answer::Slots { slots, before, end } = self.ask(&query) else {
-            panic!("failed to query the newest events of the topics {:?}", topics.0);
+            panic!("cannot query the newest events of the topics {:?}", topics.0);
         };
         let count = if before.is_some() { slots.len() } else { limit as usize };
         let expected = self.readable(&self.model.select(topics)).into_iter().rev().take(count);

@@ -15,6 +15,7 @@ use super::network::is_address_in;
 use super::{Place, Side, TURN_INTERVAL_MS, Twins};
 use crate::node::strangers::{Meeting, STRANGER_TIMEOUT_MS};
 use crate::paxos::{Command, Digest, Incarnation, NodeId, Record};
+use crate::sim::checks::liveness::describe_status;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::Affiliation;
 use crate::wire::introduction::Introduction;
@@ -213,7 +214,9 @@ impl Twins {
 
     /// Describes each running node, for a panic message.
     pub(super) fn status_report(&self) -> String {
-        let line = |place: &Place| Some(format!("{place} {:?}\n", self.status_of(*place)?));
+        let line = |place: &Place| {
+            Some(format!("{place} {};\n", describe_status(&self.status_of(*place)?)))
+        };
         self.sites.keys().filter_map(line).collect()
     }
 

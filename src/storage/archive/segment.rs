@@ -237,7 +237,7 @@ fn missing(from: Slot, to: Slot) -> String {
 fn named_base(bytes: &[u8], fingerprint: u32, start: Slot) -> Result<Extent, String> {
     base(bytes, fingerprint)
         .and_then(|base| if base.end == start { Ok(base) } else { Err(misnamed(base)) })
-        .map_err(|what| format!("invalid header: {what}"))
+        .map_err(|what| format!("invalid header ({what})"))
 }
 
 fn base(bytes: &[u8], fingerprint: u32) -> Result<Extent, String> {
@@ -284,7 +284,7 @@ impl<'a> Iterator for Entries<'a> {
             Err(what) => {
                 // The length of a damaged entry cannot be trusted. Only `scan` finds later entries.
                 self.offset = segment.bytes.len();
-                let what = format!("invalid entry at byte {offset}: {what}");
+                let what = format!("invalid entry at byte {offset} ({what})");
                 Err(ArchiveError::damaged(&segment.path, what))
             }
         })

@@ -86,9 +86,8 @@ pub enum Error {
     },
     /// Acknowledged data is missing or damaged.
     #[error(
-        "{}: the store is corrupted: {what}. The store is unsafe to use. To recover, move the \
-         store directory aside (do not delete it) and run \
-         `indelible replace ID -f FILE --store DIR`",
+        "{}: the store is corrupted: {what}. To recover, move the store directory aside (do not \
+         delete it) and run `indelible replace ID -f FILE --store DIR`",
         path.display()
     )]
     Damaged {

@@ -191,7 +191,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     // end that looks torn is then the loss of acknowledged commits.
     if next < written.next {
         let what = format!(
-            "acknowledged writes are missing: the log ends at position {next} instead of {}",
+            "acknowledged writes are missing because the log ends at position {next} instead of {}",
             written.next
         );
         return Err(Fault::Damaged(what));

@@ -119,11 +119,10 @@ enum End {
 
 /// Describes an error that no fault explains. Omits the advice that applies to real disks.
 fn unexpected_failure(error: &Error) -> Violation {
-    let cause = match error {
-        Error::Io { path, error } | Error::Full { path, error } => {
-            format!("{error} on the simulated file `{}`", path.display())
-        }
-        other => other.to_string(),
+    let cause = if let Error::Io { path, error } | Error::Full { path, error } = error {
+        format!("{error} on the simulated file `{}`", path.display())
+    } else {
+        error.to_string()
     };
     format!("an operation failed although no fault was injected: {cause}")
 }

@@ -185,13 +185,13 @@ fn a_lost_tail_is_refused() {
     case.log().change(gone(5..6)).expect("removed");
     assert_eq!(
         case.damage(),
-        "acknowledged writes are missing: the log ends at position 5 instead of 6"
+        "acknowledged writes are missing because the log ends at position 5 instead of 6"
     );
     let case = TestStore::with(&slots(0..2));
     case.log().change(gone(0..2)).expect("removed");
     assert_eq!(
         case.damage(),
-        "acknowledged writes are missing: the log ends at position 0 instead of 2",
+        "acknowledged writes are missing because the log ends at position 0 instead of 2",
         "nothing is left"
     );
 }
@@ -206,7 +206,7 @@ fn an_older_log_is_refused() {
     copy_folder(&older.file("log"), &case.file("log"));
     assert_eq!(
         case.damage(),
-        "acknowledged writes are missing: the log ends at position 3 instead of 5"
+        "acknowledged writes are missing because the log ends at position 3 instead of 5"
     );
 }
 

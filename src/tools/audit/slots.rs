@@ -291,7 +291,8 @@ impl<'l> Sweep<'l, '_> {
         let best = votes.iter().map(|voters| voters.count_ones()).max().unwrap_or(0);
         let why = format!(
             "slot {slot} is marked as decided, but only {best} of {members} members accepted its \
-             value in the same ballot. Missing records cannot account for a majority"
+             value in the same ballot. That is not a majority, even if every missing record is \
+             counted as a vote"
         );
         let claims = self.logs.iter().find(|it| it.mark() > slot).map(|it| it.decision(slot));
         let accepted = here.iter().filter(|span| span.ballot.is_some());

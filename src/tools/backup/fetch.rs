@@ -121,7 +121,8 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
         }
         if start.elapsed() > PROGRESS_TIMEOUT {
             let errors = answers.into_iter().filter_map(Result::err).collect();
-            let what = "no leader responded (see `indelible status -f FILE`)".to_owned();
+            let what =
+                "timed out waiting for the leader (see `indelible status -f FILE`)".to_owned();
             return Err(Error::Unanswered { what, errors });
         }
         sleep(RETRY_INTERVAL).await;

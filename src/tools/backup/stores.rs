@@ -449,7 +449,7 @@ impl Stores {
         match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
             Some(voters) => self.logs.minority(&voters),
             None => Some(
-                "without the cluster file, it is unknown whether these stores come from a \
+                "the cluster file is needed to check that these stores come from a \
                  majority of the members"
                     .to_owned(),
             ),

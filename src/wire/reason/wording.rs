@@ -10,17 +10,17 @@ use super::{Reason, fields_of, fill, without_prefix};
 const TEXTS: &[(&str, &str)] = &[
     (
         Reason::UnknownAuthority.text(),
-        "the node's certificate is not signed by any CA in {file..}: get the cluster's current \
+        "the node's certificate is not signed by any CA in {file..}; get the cluster's current \
          ca.crt",
     ),
-    (Reason::TlsRequired.text(), "this node requires TLS: pass --certs"),
+    (Reason::TlsRequired.text(), "this node requires TLS; pass --certs"),
     (
         Reason::ClientOnly.text(),
         "the certificate for {name} is a client certificate, not a node certificate",
     ),
     (
         Reason::OtherSession.text(),
-        "{name} does not own this session: use the certificate of the client that started it",
+        "{name} does not own this session; use the certificate of the client that started it",
     ),
     (Reason::NoHostName.text(), "the certificate of the client has no DNS name in subjectAltName"),
     (Reason::PeerAbsent.text(), "the remote side presented no certificate"),
@@ -63,10 +63,10 @@ const TEXTS: &[(&str, &str)] = &[
          must outnumber witnesses",
     ),
     (Reason::Busy.text(), "another membership change or leadership transfer is in progress"),
-    (Reason::Rejoining.text(), "node {node} is still rejoining: wait for it to finish"),
+    (Reason::Rejoining.text(), "node {node} is still rejoining; wait for it to finish"),
     (
         Reason::FetchingSnapshot.text(),
-        "node {node} is still fetching a snapshot: wait for it to finish",
+        "node {node} is still fetching a snapshot; wait for it to finish",
     ),
     (Reason::Holes.text(), "slots {range} were left empty and must be filled first"),
     (Reason::LearnerSilent.text(), "node {node} cannot vote yet: it is not responding"),
@@ -92,7 +92,7 @@ const TEXTS: &[(&str, &str)] = &[
     ),
     (
         "node {node} joins as a {kind}: go on {with} --witness, or remove it first",
-        "node {node} is already joining as a {kind}: run the command again {with} --witness, or \
+        "node {node} is already joining as a {kind}; run the command again {with} --witness, or \
          remove the node first",
     ),
     (
@@ -102,17 +102,16 @@ const TEXTS: &[(&str, &str)] = &[
     ("node {node} does not lead", "node {node} is not the leader"),
     (
         "node {node} cannot vote yet: it lags by {count} slots",
-        "node {node} cannot vote yet because it is {count} slots behind; the membership cannot \
-         change until it catches up",
+        "node {node} cannot vote yet because it is {count} slots behind; wait for it to catch up",
     ),
     (
         "node {node} runs an earlier release, which knows no changes: upgrade it first",
-        "node {node} runs a release that does not support membership changes: upgrade it first",
+        "node {node} runs a release that does not support membership changes; upgrade it first",
     ),
     (
         "node {node} has not answered since node {leader} started: try again in a moment",
         "the membership was not changed, because node {node} has not responded since node {leader} \
-         started: try again in a moment",
+         started; try again in a moment",
     ),
     (
         "node {node} cannot become the leader: it does not answer",

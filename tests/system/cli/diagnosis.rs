@@ -119,10 +119,10 @@ impl Cause {
             Cause::OnlyFollower(_) => {
                 &["the addresses of all members", "is not in the member list"]
             }
-            Cause::SlowNameServer => &["the DNS lookup is slow"],
+            Cause::SlowNameServer => &["the DNS lookup took too long"],
             Cause::OneDown => &[],
             Cause::TwoDown => {
-                &["nodes 1 and 2 are not responding", "Connection refused", "vote: node 1 at"]
+                &["Nodes 1 and 2 are not responding", "Connection refused", "vote: node 1 at"]
             }
         }
     }
@@ -132,7 +132,7 @@ impl Cause {
         match self {
             Cause::TwoDown => &["restart"],
             Cause::OneDown => &["restart", "lost-majority"],
-            _ => &["restart", "lost-majority", "is down", "Start the", "Start any", "certs make"],
+            _ => &["restart", "lost-majority", "is down", "start the", "; start it", "certs make"],
         }
     }
 

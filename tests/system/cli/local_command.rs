@@ -70,9 +70,9 @@ async fn cluster() -> Result<(), Failed> {
     }
     let (taken, other, free) = (ports.port(2), ports.port(1), ports.port(6));
     for (line, status, expected) in [
-        (format!("vault --service lock --port {taken}"), 69, "is in use: choose different ports"),
+        (format!("vault --service lock --port {taken}"), 69, "is in use; choose different ports"),
         (format!("vault --port {free} --http 127.0.0.1:{free}"), 69, "different ports with --http"),
-        ("room".to_owned(), 69, "is in use: check whether this cluster"),
+        ("room".to_owned(), 69, "is in use; check whether this cluster"),
         (format!("room --port {other}"), 64, "does not match the existing cluster in room"),
         ("room --members 5".to_owned(), 64, "--members 5 does not match"),
         ("room --service lock".to_owned(), 64, "--service lock does not match"),

@@ -171,7 +171,7 @@ async fn emptied_member() -> Result<(), Failed> {
     let chat = format!("chat --wait=1s --cluster-id={id}");
     until("the empty store is named", async || {
         let err = cluster.command(&chat).run()?.fails(UNAVAILABLE, "no quorum")?.err;
-        Ok(err.contains("node 0 has an empty store and nodes 1 and 2 are not responding"))
+        Ok(err.contains("Node 0 has an empty store. Nodes 1 and 2 are not responding"))
     })
     .await
 }

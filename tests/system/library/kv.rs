@@ -223,7 +223,7 @@ async fn lose_two_stores() -> Result<(), Failed> {
     let mut nodes = vec![spawn(&cluster, 0)?];
     for (node, mut child) in emptied.into_iter().zip(waiting) {
         assert!(!child.ended().await?.success());
-        cluster.wait_for_log(node, "but this store is empty").await?;
+        cluster.wait_for_log(node, "reports that it has run before").await?;
         cluster.wipe(node)?;
         fs::rename(volume(&cluster, node), cluster.store(node))?;
         nodes.push(spawn(&cluster, node.0.into())?);

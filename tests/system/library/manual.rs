@@ -211,7 +211,7 @@ async fn waiting_call() -> Result<(), Failed> {
     let error = call(&client, command, Duration::from_millis(50)).await.expect_err("no node runs");
     assert!(error.to_string().starts_with("outcome unknown: No node is responding"), "{error}");
     let _first = start(0);
-    explains(&client, "nodes 1 and 2 are not responding").await?;
+    explains(&client, "Nodes 1 and 2 are not responding").await?;
     let _second = start(1);
     explains(&client, "only 0 of them can vote").await?;
     let stranger = Client::connect(&Cluster::from_addresses("other", &addresses)?);

@@ -160,7 +160,7 @@ async fn kills() -> Result<(), Failed> {
 
     cluster.wipe(VICTIM)?;
     let refused = cluster.node(VICTIM, "--init --ballast=0").run_async().await?;
-    refused.fails(CONFIG, "record of a previous store")?;
+    refused.fails(CONFIG, "reports that it has run before")?;
     kill_after(&mut cluster, VICTIM, "unfinished-replacement").await?;
     kill_after(&mut cluster, VICTIM, "replacement").await?;
     cluster.restart(&[VICTIM]).await?;

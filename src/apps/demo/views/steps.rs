@@ -109,7 +109,7 @@ async fn watch_hole(step: &mut StepCluster<'_>) -> Result<(), Error> {
     step.wait_for("every node to report the gap in its log", all_have).await?;
     tokio::time::sleep(HOLE_CHECK_DELAY).await;
     // One later check is enough, because a slot that was filled never becomes empty again.
-    step.wait_for("every node to report the expected log gap a second time", all_have).await?;
+    step.wait_for("all nodes to report that the skipped slot is still empty", all_have).await?;
     let answered = step.harness.storm.acknowledged() as u64;
     if answered != SKIPPED {
         return Err(refuted(format!(

@@ -92,7 +92,7 @@ fn why(found: &Comparison) -> String {
 /// Returns the error message, if the logs differ or one of them is invalid.
 pub(super) fn error(found: &Comparison) -> Option<String> {
     match found.verdict() {
-        Verdict::Differ => Some(format!("differ: the logs diverge at {}", differing_line(found))),
+        Verdict::Differ => Some(format!("the logs differ at {}", differing_line(found))),
         Verdict::Disorder => {
             let log = found.logs.iter().find(|log| log.disorder.is_some())?;
             let (line, _) = log.disorder.as_ref()?;
@@ -214,7 +214,7 @@ mod tests {
     fn the_error_names_the_first_bad_line() {
         assert_eq!(error(&compare_texts(&["0 a\n", "0 a\n"])), None);
         let different = error(&compare_texts(&["0 a\n", "0 b\n"]));
-        assert_eq!(different.as_deref(), Some("differ: the logs diverge at line 1"));
+        assert_eq!(different.as_deref(), Some("the logs differ at line 1"));
         let mut repeated = compare_texts(&["0 a\n0 a\n", "0 a\n0 a\n"]);
         repeated.logs[0].name = "0.log".to_owned();
         let expected = "0.log is not a valid log: the slot number on line 2 is missing, repeated \

@@ -45,7 +45,7 @@ fn summary(states: &[ReplicaState], verdict: StateVerdict) -> String {
 /// Returns the error message, if the states differ.
 pub(super) fn error(verdict: StateVerdict) -> Option<String> {
     let StateVerdict::Differ(slot) = verdict else { return None };
-    Some(format!("differ: replica states do not match after applying {slot} slots"))
+    Some(format!("the replica states differ after applying {slot} slots"))
 }
 
 /// Returns the name of a verdict, and the slot that it is about.
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn only_different_states_are_an_error() {
         assert_eq!(error(StateVerdict::Identical(Slot(12))), None);
-        let expected = "differ: replica states do not match after applying 12 slots";
+        let expected = "the replica states differ after applying 12 slots";
         assert_eq!(error(StateVerdict::Differ(Slot(12))).as_deref(), Some(expected));
     }
 }

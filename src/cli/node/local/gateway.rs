@@ -47,7 +47,7 @@ impl GatewayArgs {
     fn open_page(&self, cluster: &Cluster) -> Result<Option<(WebPage, Clusters)>, Failure> {
         let Some(address) = &self.web else {
             if self.page.has_entry_rules() || self.page.check_service(false).is_err() {
-                let line = "a join code, login or moderator secret applies only to the web UI: add \
+                let line = "a join code, login or moderator secret applies only to the web UI; add \
                             --web";
                 return Err(Failure::new(Status::Usage, line));
             }
@@ -56,7 +56,7 @@ impl GatewayArgs {
         let clusters = web::for_page(std::slice::from_ref(cluster)).map_err(|_| {
             let service = table::of(cluster).name;
             let line = format!(
-                "--web requires the \"chat\" service, but this cluster runs \"{service}\": create \
+                "--web requires the \"chat\" service, but this cluster runs \"{service}\"; create \
                  a new cluster with --service all"
             );
             Failure::new(Status::Usage, line)

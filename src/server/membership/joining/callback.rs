@@ -251,7 +251,9 @@ impl Check {
                     .to_owned()
             }
             Err(error) => {
-                format!("Check --address and --listen. A local connection also failed: {error}")
+                format!(
+                    "Check --address and --listen. Connecting from this machine also failed: {error}"
+                )
             }
         };
         (format!("{nodes} cannot reach this node at {address}. {advice}"), reason)

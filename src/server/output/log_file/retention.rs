@@ -140,8 +140,8 @@ impl LogFile {
             fs::rename(&self.path, &old)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "renamed the log file (--log-file) to {} and started a new one to avoid a gap: \
-                 retention removed slots {from}..{first} before they were written to the file",
+                "renamed the log file (--log-file) to {} and started a new one, because retention \
+                 removed slots {from}..{first} before they were written to the file",
                 old.display()
             );
             self.reopen().map_err(io::Error::other)?;

@@ -38,7 +38,7 @@ fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
         caller.must_be_admin_to("act as a moderator")?;
     }
     if matches!(by.proof, Proof::Login | Proof::Token) {
-        caller.must_be_admin_to("send requests for logged-in web users or API token holders")?;
+        caller.must_be_admin_to("act on behalf of web users or API tokens")?;
     }
     caller.may_speak_as(&by.name.shown)
 }

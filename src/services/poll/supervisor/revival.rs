@@ -177,10 +177,7 @@ async fn obstacle(
         let silence = status.silences.iter().find(|(of, _)| *of == node);
         let Some((_, silence)) = silence else { continue };
         if Duration::from_millis(*silence) < failure_timeout(cluster) {
-            return Some(format!(
-                "node {} can still reach the backup, although this node cannot",
-                other.id.0
-            ));
+            return Some(format!("node {} reports that it is still running", other.id.0));
         }
         is_missed = true;
     }
@@ -192,7 +189,8 @@ async fn obstacle(
         Ok(false) => {
             let store = store.display();
             Some(format!(
-                "its store {store} is still in use. The node is either unreachable or suspended"
+                "its store {store} is still in use by a running process, which is unreachable or \
+                 suspended"
             ))
         }
         Err(error) => Some(error.to_string()),

@@ -60,7 +60,7 @@ fn a_flipped_bit_in_an_earlier_segment_is_noticed_when_it_is_read() {
         fs::write(&first, &fs::read(&first).expect("read")[..60]).expect("cut");
         damage(archive.page(Slot(0), usize::MAX))
     };
-    let place = format!("invalid entry at byte {}: unexpected end of file", segment::HEADER_BYTES);
+    let place = format!("invalid entry at byte {} (unexpected end of file)", segment::HEADER_BYTES);
     assert!(message.contains(&place), "the place is said: {message}");
 }
 

@@ -58,7 +58,7 @@ fn what_may_be_a_vote_is_refused() {
     let refused = |places: &[u64]| damaged(&decided(0..20), places).damage();
     assert_eq!(
         refused(&[19]),
-        "acknowledged writes are missing: the log ends at position 19 instead of 20"
+        "acknowledged writes are missing because the log ends at position 19 instead of 20"
     );
     let mut commits = decided(0..20);
     commits.push(vec![Record::Decided(Slot(20))]);

@@ -175,7 +175,7 @@ async fn unsupported() -> Result<(), Failed> {
             "sign -extfile ext -sha512",
             "tls.crt: the certificate is invalid: the signature algorithm",
         ),
-        ("sign -extfile ext -sha1", "is not supported: reissue the certificate using"),
+        ("sign -extfile ext -sha1", "is not supported; reissue the certificate using"),
         ("echo keyUsage=digitalSignature >ext; sign -extfile ext", "DNS name in subjectAltName"),
         ("sign", "subjectAltName"),
         ("echo 1.2.3=critical,DER:0500 >>ext; sign -extfile ext", "critical extension 1.2.3 is"),

@@ -47,7 +47,7 @@ async fn moves() -> Result<(), Failed> {
     restart(&mut cluster, "prefer", &storm).await?;
     chat(&cluster, "")?.success()?;
     restart(&mut cluster, "require", &storm).await?;
-    chat(&cluster, "")?.fails(CONFIG, "requires TLS: pass --certs")?;
+    chat(&cluster, "")?.fails(CONFIG, "requires TLS; pass --certs")?;
     encrypted_links(&cluster, 6).await?;
     rights(&cluster)?;
 
@@ -217,7 +217,7 @@ fn without_certificate(cluster: &TestCluster) -> Result<(), Failed> {
     for line in ["handover", "backup --to=room.backup", "replace 0 --store=new --ballast=0"] {
         let why = cluster.command(line).run()?.fails(CONFIG, "")?.err;
         assert!(
-            why.ends_with(" rejected the request: this node requires TLS: pass --certs\n"),
+            why.ends_with(" rejected the request: this node requires TLS; pass --certs\n"),
             "{line}: {why}"
         );
     }

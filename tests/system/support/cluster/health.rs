@@ -257,7 +257,7 @@ async fn warnings() -> Result<(), Failed> {
 async fn refusals() -> Result<(), Failed> {
     const REFUSAL: &str = "ops does not own this session";
     let mut cluster = TestCluster::running(1, &[]).await?;
-    let refusal = "WARN connection closed: ops does not own this session: use the certificate of \
+    let refusal = "WARN connection closed: ops does not own this session; use the certificate of \
                    the client that started it";
     fs::write(cluster.path("node-1.log"), refusal)?;
     cluster.kill(NodeId(0));
