@@ -84,9 +84,10 @@ fn main() -> ExitCode {
     }
     let mut arguments = Arguments::from_args();
     // Most tests start a cluster and then wait, so more run at a time than there are processors.
-    // Three for each processor keep it busy. More would only starve nodes and browsers.
+    // A few for each processor keep it busy. More would only starve nodes and browsers.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = if arguments.bench { 1 } else { scale::count((3 * processors).min(12), 4) };
+    let quick = (scale::load(2, 3) * processors).min(12);
+    let threads = if arguments.bench { 1 } else { scale::count(quick, 4) };
     arguments.test_threads = arguments.test_threads.or(Some(threads));
     scale::announce();
     let mut tests: Vec<Trial> = tests().iter().map(isolation::isolate).collect();

@@ -94,10 +94,7 @@ impl Need {
                     .all(|program| Path::new(KUBERNETES).join(program).is_file())
             }
             Need::FullCounts => scale::is_full(),
-            // Without the variable, cargo builds the binary with the same profile as this test.
-            Need::OptimizedBuild => {
-                option_env!("INDELIBLE_PROGRAM").is_some() || !cfg!(debug_assertions)
-            }
+            Need::OptimizedBuild => scale::is_optimized(),
         }
     }
 

@@ -20,6 +20,18 @@ pub(crate) fn count<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
 }
 
+/// Returns `reduced` in a quick run of an unoptimized binary, as with `cargo test`, and otherwise
+/// `normal`. Such a binary needs several times more CPU time for the same load.
+pub(crate) fn load<T>(reduced: T, normal: T) -> T {
+    if is_optimized() || is_full() { normal } else { reduced }
+}
+
+/// Returns whether the binary under test is optimized.
+pub(crate) fn is_optimized() -> bool {
+    // Without the variable, cargo builds the binary with the same profile as the tests.
+    option_env!("INDELIBLE_PROGRAM").is_some() || !cfg!(debug_assertions)
+}
+
 /// Returns the value for the level of this run.
 fn by_level<T>(quick: T, full: T, in_soak: T) -> T {
     if soak() { in_soak } else { count(quick, full) }

@@ -84,17 +84,19 @@ fn names(names: &[&str]) -> Vec<Bytes> {
     names.iter().map(|name| Bytes::copy_from_slice(name.as_bytes())).collect()
 }
 
-/// Runs 64 sessions with eight locks and five replicas. Five percent of the messages are lost, and
-/// the leader is killed again and again.
+/// Runs many sessions with eight locks and five replicas. Five percent of the messages are lost,
+/// and the leader is killed again and again.
 async fn contention() -> Result<(), Failed> {
     let seed = scale::seed();
     let drop_seed = format!("--drop-seed={seed}");
     let mut cluster = running(5, &["--drop=0.05", &drop_seed]).await?;
     let all: Vec<String> = (0..8).map(|lock| format!("lock {lock}")).collect();
     let shared = Rc::new(Shared::default());
-    let each = scale::lock_operations() / 64;
+    // An overloaded leader cannot renew all leases in time, and correctly lets sessions expire.
+    let session_count: usize = scale::load(16, 64);
+    let each = scale::lock_operations() / session_count as u64;
     let mut sessions = Vec::new();
-    for at in 0..64 {
+    for at in 0..session_count {
         let loss = Loss::new(0.05, seed).expect("a share");
         let way = [Way::Leader, Way::Random, Way::Hash][at % 3];
         let config = cluster.cluster().clone();
