@@ -4,7 +4,6 @@
 
 use std::fmt::Display;
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -17,12 +16,11 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
-use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use url::{ParseError, Url};
 
 use super::need::BROWSER_FLAGS;
-use super::{Child, Run, TIMEOUT};
+use super::{BACKGROUND, Child, Run, TIMEOUT};
 
 pub(crate) const TAB: char = '\u{e004}';
 pub(crate) const ENTER: char = '\u{e007}';
@@ -173,8 +171,7 @@ impl Browser {
 fn wait<T: Send, E: Display + Send>(
     asking: impl Future<Output = Result<T, E>> + Send,
 ) -> Result<T, Failed> {
-    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
-    let waiting = || RUNTIME.block_on(async { timeout(DRIVER_TIMEOUT, asking).await });
+    let waiting = || BACKGROUND.block_on(async { timeout(DRIVER_TIMEOUT, asking).await });
     let answer = std::thread::scope(|scope| scope.spawn(waiting).join());
     Ok(answer.map_err(|_| "the browser's thread panicked")???)
 }

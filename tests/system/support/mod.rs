@@ -36,10 +36,12 @@ pub(crate) mod voters;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use indelible::tools::local::Pause;
 use libtest_mimic::{Failed, Trial};
+use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
 pub(crate) use self::cluster::{TestCluster, health, only, options};
@@ -48,6 +50,10 @@ pub(crate) use self::program::{Child, Output, PROGRAM, Run, command, exit, indel
 
 /// The timeout of each wait. The value is generous, because the machine may be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A runtime for connections that must stay responsive while a test blocks its own thread.
+pub(crate) static BACKGROUND: LazyLock<Runtime> =
+    LazyLock::new(|| Runtime::new().expect("a runtime"));
 
 /// Returns a test that runs on one thread. The kernel kills a node when the thread that started it
 /// ends.

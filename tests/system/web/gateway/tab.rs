@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async_with_config};
 
 use crate::support::http::{Answer, Http};
-use crate::support::{Child, Run, TIMEOUT, TestCluster, indelible, until};
+use crate::support::{BACKGROUND, Child, Run, TIMEOUT, TestCluster, indelible, until};
 
 /// A running `indelible web`. Dropping this value kills it.
 pub(crate) struct Web {
@@ -83,11 +83,12 @@ impl Web {
         }
         // Each read fills the buffer with zeros first.
         let config = WebSocketConfig::default().read_buffer_size(16 << 10);
-        let (sink, mut frames) =
-            connect_async_with_config(request, Some(config), true).await?.0.split();
+        // A socket belongs to the runtime that opened it.
+        let connecting = BACKGROUND.spawn(connect_async_with_config(request, Some(config), true));
+        let (sink, mut frames) = connecting.await??.0.split();
         let (forward, messages) = mpsc::unbounded_channel();
-        // Reading answers the gateway's pings, also while the test is busy with another tab.
-        let reader = tokio::spawn(async move {
+        // Reading answers the gateway's pings, even while the test blocks on a command.
+        let reader = BACKGROUND.spawn(async move {
             while let Some(Ok(frame)) = frames.next().await {
                 if let Message::Text(text) = frame {
                     let _ = forward.send(serde_json::from_str(&text).unwrap_or_default());
