@@ -54,7 +54,12 @@ impl Browser {
         let flags = BROWSER_FLAGS.map(|it| it.replace("=MAP ", "=MAP *.example 127.0.0.1, MAP "));
         let flags = [&flags[..], &["--window-size=1280,900".to_owned()]].concat();
         let options = json!({ "args": flags, "prefs": preferences });
-        let wanted = Capabilities::from_iter([("goog:chromeOptions".to_owned(), options)]);
+        // By default, the driver gives up on a script after 30 seconds.
+        let timeouts = json!({ "script": DRIVER_TIMEOUT.as_secs() * 1000 });
+        let wanted = Capabilities::from_iter([
+            ("goog:chromeOptions".to_owned(), options),
+            ("timeouts".to_owned(), timeouts),
+        ]);
         let connecting = async {
             let mut builder = ClientBuilder::new(HttpConnector::new());
             builder.capabilities(wanted);
