@@ -162,7 +162,7 @@ struct ExpectedView {
 }
 
 const SNAPSHOT: &str = "the snapshot";
-const CHECKSUM: &str = "the snapshot's length or checksum";
+const CHECKSUM: &str = "the snapshot's checksum";
 const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the size or hash of the archive";
 const VIEW_SIZE: &str = "the size of the `FrozenState`";

@@ -182,10 +182,9 @@ impl AlertWatch {
             );
         }
         if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
-            let state =
-                format!("node {node} still has an old store in the `{SET_ASIDE}` subdirectory");
-            let remedy = "move it elsewhere once the node can vote. Until it is moved, \
-                          --replace-lost will not work again";
+            let state = format!("node {node} still has an old store in STORE/{SET_ASIDE}");
+            let remedy = "this blocks another recovery with --replace-lost. Move that directory \
+                          elsewhere once the node is a voting member again";
             add("StoreSetAside", format!("{state}: {remedy}"));
         }
         alerts

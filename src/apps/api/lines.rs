@@ -90,8 +90,8 @@ pub(super) struct Line {
     /// True if the message is hidden; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     hidden: Option<bool>,
-    /// The cluster's timestamp for the message, in milliseconds since the Unix epoch. Null for
-    /// messages written to a chat-only cluster (`service = "chat"`).
+    /// The cluster's timestamp for the message, in milliseconds since the Unix epoch. Null if the
+    /// message was written to a chat-only cluster (`service = "chat"`).
     #[schema(required)]
     time_ms: Option<u64>,
 }

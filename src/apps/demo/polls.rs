@@ -140,7 +140,7 @@ impl<W: Write> PollDemo<'_, W> {
         let primary = self.primary()?;
         let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
         wait_until(
-            "the primary did not log the expected \"not restarted\" message for the paused backup",
+            "the primary's log lacks the expected \"not restarted\" message for the paused backup",
             is_logged,
         )
         .await?;

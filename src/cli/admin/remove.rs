@@ -92,8 +92,8 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
         }
         None => {
             let line = format!(
-                "the remaining members have no leader yet; keep node {} running, and run the \
-                 command again",
+                "the remaining members have not elected a leader yet; keep node {} running, and \
+                 run the command again",
                 node.0
             );
             Err(Failure::new(Status::Unavailable, line))

@@ -51,12 +51,11 @@ pub enum Play {
 /// Flags for the directory of a demo.
 #[derive(clap::Args, Clone, Debug)]
 pub struct PlaceArgs {
-    /// Parent directory for this run's working directory. If it is not writable, the system's
-    /// temporary directory is used
+    /// Directory for the nodes' data and logs. Each run gets its own subdirectory. Falls back to
+    /// the system's temporary directory if not writable
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
-    /// Keep the working directory, which contains the nodes' data and logs, instead of removing it
-    /// on exit
+    /// Keep the nodes' data and logs instead of removing them on exit
     #[arg(long, env = "INDELIBLE_KEEP")]
     pub keep: bool,
 }

@@ -46,8 +46,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_PEERS", value_name = "ID=HOST:PORT", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     peer: Vec<String>,
-    /// Cluster name, `room` by default. With a cluster file, the command fails unless the name in
-    /// the file matches
+    /// Cluster name, `room` by default. Must match the name in the cluster file, if one is used
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     cluster_name: Option<String>,

@@ -54,8 +54,8 @@ pub(crate) struct ReplaceArgs {
     /// Node ID of the member, as listed in the cluster file
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Directory for the new store. It must not already contain a store, except for a store created
-    /// by an earlier `replace` or an empty store created by `node --init`
+    /// Directory for the new store. An existing store is accepted only if an earlier `replace`
+    /// created it, or if `node --init` created it and it is still empty
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]

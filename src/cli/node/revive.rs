@@ -74,7 +74,7 @@ impl ReviveArgs {
             ));
         }
         if id == own.node.0 {
-            return Err(usage("a member cannot restart itself".to_owned()));
+            return Err(usage("that is this node's own ID; specify a different member".to_owned()));
         }
         let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
         if host(&other.address) != host(&me.address) {
@@ -210,7 +210,7 @@ mod tests {
     fn what_cannot_be_started_again_is_refused() {
         let cases = [
             ("--service=lock --replicas=h:1,h:2 --revive=1=/s", "this flag requires the service"),
-            ("--service=poll --replicas=h:1,h:2 --revive=0=/s", "cannot restart itself"),
+            ("--service=poll --replicas=h:1,h:2 --revive=0=/s", "this node's own ID"),
             ("--service=poll --replicas=h:1,i:2 --revive=1=/s", "on a different host"),
             ("--service=poll --replicas=h:1,h:2 --revive=2=/s", "node 2 is not in the member list"),
             ("--service=poll --replicas=h:1,h:2 --revive=1", "expected ID=STORE"),

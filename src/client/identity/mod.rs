@@ -351,7 +351,9 @@ impl ClusterIdentity {
 
 fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
     let remedy = match evidence.id.settled() {
-        Some(id) => format!("Its cluster ID is {id}. Check the addresses, or pass --cluster-id"),
+        Some(id) => {
+            format!("That node reports cluster ID {id}. Check the addresses, or pass --cluster-id")
+        }
         None => "Check the member addresses".to_owned(),
     };
     format!(

@@ -329,7 +329,7 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     match entries.next() {
         Some(_) => Err(Error::damaged(
             &blobs,
-            "found unexpected blob files, whose contents may not be durable",
+            "found unexpected blob files, so some log records may be incomplete",
         )),
         None => Ok(()),
     }

@@ -77,7 +77,7 @@ struct Events {
     /// The topic deletions within this page's slot range.
     deleted: Vec<Deletion>,
     /// True if the retention policy has removed old events from any requested topic. Not reported
-    /// by nodes running version 0.4.0.
+    /// by nodes that run release 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     truncated: Option<bool>,
     /// Pass this value as `from` to get the next page or to start a stream.

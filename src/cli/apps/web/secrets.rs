@@ -137,7 +137,9 @@ fn parse(text: &str, source: &str) -> Result<String, String> {
     let text = text.trim();
     let is_invisible = Secret::join_code(text) == Secret::join_code("");
     if is_invisible || text.len() > SECRET_BYTES_MAX || text.contains(['\n', '\r']) {
-        return Err(format!("expected one line of 1 to {SECRET_BYTES_MAX} bytes"));
+        return Err(format!(
+            "expected a single line with a secret of 1 to {SECRET_BYTES_MAX} bytes"
+        ));
     }
     if text.chars().count() < SECRET_CHARS_ADVISED {
         tracing::warn!(

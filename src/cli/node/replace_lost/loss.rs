@@ -126,8 +126,7 @@ impl fmt::Display for Loss {
             Loss::PartlySetAside => {
                 write!(
                     f,
-                    "has an unusable store, and an earlier attempt to move that store aside \
-                     was interrupted"
+                    "has an unusable store, and an earlier attempt to move it aside was interrupted"
                 )
             }
         }
