@@ -8,7 +8,6 @@ use super::admin::{self, MemberReport};
 use super::link::{LinkError, SLOW_LOOKUP};
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::net::dns;
-use crate::node::list_ids;
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Role;
 
@@ -172,7 +171,7 @@ fn describe_nodes(nodes: &[NodeId], singular: &str, plural: &str) -> Option<Stri
     match nodes {
         [] => None,
         [NodeId(node)] => Some(format!("Node {node} {singular}")),
-        _ => Some(format!("Nodes {} {plural}", list_ids(nodes))),
+        _ => Some(format!("Nodes {} {plural}", NodeId::list(nodes))),
     }
 }
 

@@ -8,7 +8,6 @@
 //! majority time, or is 0 while that time is unknown. A minority of wrong clocks thus neither moves
 //! log time ahead nor stops it, provided that a majority of right ones reports.
 
-use super::membership::list;
 use super::peers::{Peers, Unaware};
 use super::reports::Reports;
 use crate::paxos::{Ballot, Command, Config, NodeId, Request};
@@ -162,7 +161,7 @@ impl Clocks {
             return Err(format!(
                 "cannot set the cluster's clock back unless every member is reachable and supports \
                  this command; upgrade, start or remove {nodes} {}",
-                list(&awaited)
+                NodeId::list(&awaited)
             ));
         }
         // Among clocks that all differ, the majority time is only one more wrong time.

@@ -175,15 +175,7 @@ fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged>
 fn no_majority(voters: &[NodeId], silent: &[NodeId]) -> String {
     let cause = match silent {
         [node] => format!("node {} does not answer", node.0),
-        nodes => format!("nodes {} do not answer", list(nodes)),
+        nodes => format!("nodes {} do not answer", NodeId::list(nodes)),
     };
-    format!("nothing has changed: {} would be the members, and {cause}", list(voters))
-}
-
-pub(crate) fn list(nodes: &[NodeId]) -> String {
-    let all: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
-    match all.split_last() {
-        Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
-        Some(_) | None => all.concat(),
-    }
+    format!("nothing has changed: {} would be the members, and {cause}", NodeId::list(voters))
 }

@@ -143,7 +143,6 @@ pub use event::{Event, Output};
 pub use handover::{NoSuccessor, Obstacle};
 #[doc(hidden)]
 pub use membership::Unchanged;
-pub(crate) use membership::list as list_ids;
 pub use recovery::{Error, RecoveredFiles, replay};
 pub use storage::Storage;
 #[doc(hidden)]

@@ -4,10 +4,9 @@
 
 use bytes::Bytes;
 
-use super::membership::list;
 use super::peers::{Peers, Unaware};
 use super::time_checks::TimeChecks;
-use crate::paxos::{Command, Config, Retain, Slot};
+use crate::paxos::{Command, Config, NodeId, Retain, Slot};
 use crate::rsm::call::Call;
 use crate::rsm::retention::{LogTime, Retention, Waiting};
 use crate::rsm::{Executor, StateMachine};
@@ -91,7 +90,7 @@ impl<M: StateMachine> Planner<'_, M> {
         let plural = if nodes.len() > 1 { "s" } else { "" };
         Err(format!(
             "retention requires release 0.4.0 or later on every member; {step} node{plural} {}",
-            list(&nodes)
+            NodeId::list(&nodes)
         ))
     }
 

@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 
-use super::membership::list;
 use super::peers::{Liveness, Peers};
 use crate::paxos::{Ballot, Command, Config, NodeId, Replica};
 use crate::rsm::versions::FIRST_VERSION;
@@ -107,7 +106,7 @@ impl Versions {
         for (step, nodes) in [("upgrade", older), ("start or remove unreachable", silent)] {
             if !nodes.is_empty() {
                 let plural = if nodes.len() > 1 { "s" } else { "" };
-                steps.push(format!("{step} node{plural} {}", list(&nodes)));
+                steps.push(format!("{step} node{plural} {}", NodeId::list(&nodes)));
             }
         }
         let remedy = if steps.is_empty() { String::new() } else { steps.join(", ") + ", then " };

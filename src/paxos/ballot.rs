@@ -16,6 +16,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u16);
 
+impl NodeId {
+    /// Formats IDs as `0, 1 and 2`. Some rejections that peers parse contain this text.
+    pub(crate) fn list(nodes: &[NodeId]) -> String {
+        let all: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
+        match all.split_last() {
+            Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+            Some(_) | None => all.concat(),
+        }
+    }
+}
+
 /// The generation number of a node's store (data directory). A replacement store has a higher
 /// number. The first store's number is its creation time, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

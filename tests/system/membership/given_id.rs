@@ -143,7 +143,7 @@ async fn grown() -> Result<(), Failed> {
             cluster.start(ALL[0])?;
         }
         let (status, line) = cluster.wait_for_exit(ALL[0]).await?;
-        assert!(status == CONFIG && line.contains("the cluster has grown"), "{line}");
+        assert!(status == CONFIG && line.contains("update the outdated cluster file"), "{line}");
     }
     Ok(())
 }

@@ -19,7 +19,6 @@ use super::{ANSWER_TIMEOUT, ChangeError, Newcomer, RETRY_DELAY, query_members};
 use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls;
-use crate::node::list_ids;
 use crate::paxos::{Incarnation, Members, NodeId};
 use crate::server::connection::authentication;
 use crate::server::transport::address_book::AddressBook;
@@ -143,7 +142,7 @@ fn awaited_of(contacts: &Contacts) -> Option<String> {
     let awaited = contacts.iter().filter(|(_, contact)| **contact == Contact::Awaited);
     let nodes: Vec<NodeId> = awaited.map(|(node, _)| *node).collect();
     let plural = if nodes.len() > 1 { "s" } else { "" };
-    (!nodes.is_empty()).then(|| format!("node{plural} {}", list_ids(&nodes)))
+    (!nodes.is_empty()).then(|| format!("node{plural} {}", NodeId::list(&nodes)))
 }
 
 /// Describes why the new node cannot connect to enough of these members.
@@ -252,7 +251,8 @@ impl Check {
             }
             Err(error) => {
                 format!(
-                    "Check --address and --listen. Connecting from this machine also failed: {error}"
+                    "Check --address and --listen. Connecting from this machine also failed: \
+                     {error}"
                 )
             }
         };

@@ -215,8 +215,7 @@ fn is_refusal(line: &str) -> bool {
         "connection ended: ",
         "refuse",
     ];
-    let is_about_it =
-        ["the certificate", "local certificate", "this certificate", "node's certificate"];
+    let is_about_it = ["the certificate", "this certificate", "node's certificate"];
     is_about_it.iter().any(|part| line.contains(part))
         && is_ended.iter().any(|part| line.contains(part))
 }
