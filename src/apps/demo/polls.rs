@@ -146,8 +146,8 @@ impl<W: Write> PollDemo<'_, W> {
         .await?;
         writeln!(
             self.out,
-            "  The primary does not restart the paused backup, whose data directory is still \
-             locked.\n  After SIGCONT, the backup rejoins:"
+            "  The paused backup node still locks its data directory, so the primary does not \
+             restart it.\n  After SIGCONT, the backup rejoins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
         self.wait_for_status("the backup node to rejoin", has_backup).await?;

@@ -39,7 +39,7 @@ impl EmptySlots {
         for slot in self.0.extract_if(..replica.decided(), |_| true) {
             tracing::warn!(
                 target: LOG_TARGET,
-                "--leave-slot-empty had no effect on this node for slot {slot}: {why}"
+                "ignoring --leave-slot-empty for slot {slot}: {why}"
             );
         }
     }

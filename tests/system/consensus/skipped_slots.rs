@@ -113,7 +113,7 @@ async fn later_view() -> Result<(), Failed> {
     all_show(&mut cluster, 3, |status: &NodeStatus| status.holes == [(Slot(1), Slot(2))]).await?;
     cluster.kill(NodeId(1));
     assert_eq!((reply(below).await?, reply(above).await?), (Slot(0), Slot(2)));
-    cluster.wait_for_log(NodeId(2), "had no effect on this node for slot 1").await
+    cluster.wait_for_log(NodeId(2), "ignoring --leave-slot-empty for slot 1").await
 }
 
 /// More requests than fit into the window wait behind a hole. None may be lost or doubled.

@@ -228,6 +228,7 @@ async fn sleeper() -> Result<(), Failed> {
 /// Fails if a poll closes with its primary, if the backup does not come back, if a second process
 /// starts on the store of a stopped one, or if half a line stays in a file.
 async fn demonstration() -> Result<(), Failed> {
-    let expected = ["The poll is still open", "not restart the paused backup", "proved: 3 stores"];
+    let expected =
+        ["The poll is still open", "the primary does not restart it", "proved: 3 stores"];
     master::demonstration("poll", &expected)
 }
