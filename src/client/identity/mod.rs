@@ -30,7 +30,6 @@ use crate::wire::cluster_id::{Affiliation, ClusterId};
 use crate::wire::protocol::NEWEST;
 use crate::wire::reason::Reason;
 use choice::{Effect, Objection};
-use known_cluster::by_id;
 use tally::{Answer, Tally};
 
 pub(super) use census::Census;
@@ -160,7 +159,7 @@ impl ClusterIdentity {
                 "{}, but its other members are not at the configured addresses. It may be a \
                  different cluster with the same name. Correct the addresses, or pass your \
                  cluster's ID with --cluster-id",
-                by_id(&doubt.evidence)
+                known_cluster::by_id(&doubt.evidence)
             );
             return Err(self.refusal(&doubt.address, &Objection::OtherCluster(difference)));
         }
