@@ -25,6 +25,6 @@ async fn join(data: &Path) -> Result<(), Failed> {
     let mut join = cluster.on_store(NodeId(5), "join 5 --address=127.0.0.1:7005");
     let output =
         join.run_async().await?.fails(exit::UNAVAILABLE, "the membership was not changed")?;
-    assert!(output.err.contains("loopback address"), "{output:?}");
+    assert!(output.err.contains("loopback --address"), "{output:?}");
     Ok(())
 }
