@@ -148,10 +148,9 @@ async fn join_code() -> Result<(), Failed> {
     let page = web.http("GET /", "").await?;
     assert!(!page.head.contains("127.0.0.77") && !page.body.contains("127.0.0.77"));
 
-    let mut stranger = web.tab(json!({ "name": "eve", "pass": "" })).await?;
-    // The gateway may have closed the connection already.
-    let _ = stranger.send(json!({ "say": [1, "eve", "let me in"] })).await;
-    let got = stranger.rest().await?;
+    let stranger = web.tab(json!({ "name": "eve", "pass": "" })).await?;
+    let line = Message::text(json!({ "say": [1, "eve", "let me in"] }).to_string());
+    let got = stranger.send_until_closed(vec![line]).await?;
     assert!(matches!(&got[..], [only] if only["locked"]["why"] == "code"), "{got:?}");
 
     let start = std::time::Instant::now();
@@ -257,12 +256,8 @@ async fn limits() -> Result<(), Failed> {
             "session is invalid. Reload the page",
         ),
     ] {
-        let mut tab = web.tab(json!({})).await?;
-        for frame in frames {
-            tab.sink.feed(frame).await?;
-        }
-        tab.sink.flush().await?;
-        assert_says(&tab.rest().await?.last().ok_or("no message")?["sorry"], expected);
+        let replies = web.tab(json!({})).await?.send_until_closed(frames).await?;
+        assert_says(&replies.last().ok_or("no message")?["sorry"], expected);
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use futures_util::stream::SplitSink;
+use futures_util::stream::{self, SplitSink};
 use futures_util::{SinkExt, StreamExt};
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
@@ -180,6 +180,18 @@ impl Tab {
             self.unread.push(message);
         }
         Ok(self.unread.drain(..).filter(|message| message != "alive").collect())
+    }
+
+    /// Sends frames that the gateway must reject, and then behaves like [`Tab::rest`].
+    ///
+    /// The gateway may close the connection before the last frame is written. A write error is
+    /// therefore expected, and the caller checks the gateway's last message instead.
+    pub(crate) async fn send_until_closed(
+        mut self,
+        frames: Vec<Message>,
+    ) -> Result<Vec<Value>, Failed> {
+        let _ = self.sink.send_all(&mut stream::iter(frames).map(Ok)).await;
+        self.rest().await
     }
 
     /// Sends a line, and returns its slot or the reason for its refusal.
