@@ -35,6 +35,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::gateway::an_open_room_is_announced", &[Need::Network], open_room),
         test("web::gateway::a_proxy_works_or_is_explained", proxy),
         test("web::gateway::each_kind_of_message_has_a_limit", limits),
+        test("web::gateway::an_idle_tab_stays_connected", idle_tab),
         test("web::gateway::a_page_notices_another_log", another_log),
         test("web::gateway::a_page_learns_of_a_lost_majority", lost_majority),
         test("web::gateway::tabs_that_ask_together_all_get_their_lines", burst),
@@ -259,6 +260,18 @@ async fn limits() -> Result<(), Failed> {
         let replies = web.tab(json!({})).await?.send_until_closed(frames).await?;
         assert_says(&replies.last().ok_or("no message")?["sorry"], expected);
     }
+    Ok(())
+}
+
+/// Fails if pongs do not reset the gateway's idle timeout of 10 seconds, or if the test client
+/// stops answering pings while a test blocks its thread.
+async fn idle_tab() -> Result<(), Failed> {
+    let cluster = running(only(Service::Chat)).await?;
+    let web = Web::of(&[&cluster], "")?;
+    let mut tab = web.tab(json!({})).await?;
+    tab.next("room").await?;
+    std::thread::sleep(std::time::Duration::from_secs(12));
+    assert!(tab.say("ann", "still here").await?.is_u64());
     Ok(())
 }
 
