@@ -40,8 +40,8 @@ pub(crate) fn tests() -> Vec<Trial> {
                 async |it, key, old, new| Ok(write(it, key, old, new).await?),
             )
         }),
-        test("releases::programs::the_kv_example_of_0_5_survives_a_restart", || {
-            use kv_0_5::{Kv, read, write};
+        test("releases::programs::the_kv_example_of_0_8_survives_a_restart", || {
+            use kv_0_8::{Kv, read, write};
             kv(
                 Kv::default,
                 async |it| Ok(read(it, "colour").await?),
@@ -83,16 +83,16 @@ mod kv_0_2;
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 pub(crate) mod kv_0_3;
 
+// Releases 0.5.0 to 0.7.0 have the same example.
 #[rustfmt::skip]
 #[path = "../../released/0.4.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 pub(super) mod kv_0_4;
 
-// Releases 0.6.0 and 0.7.0 have the same example.
 #[rustfmt::skip]
-#[path = "../../released/0.5.0/api/kv_example.rs"]
+#[path = "../../released/0.8.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
-mod kv_0_5;
+mod kv_0_8;
 
 /// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.
