@@ -175,7 +175,7 @@ async fn compare(release: &Release) -> Result<(), Failed> {
     let mut differences = Vec::new();
     for flags in ["", "--tokens=tokens"] {
         let mut old = Side::start(release.program, flags).await?;
-        let mut new = Side::start(PROGRAM, flags).await?;
+        let mut new = Side::start(*PROGRAM, flags).await?;
         let tables = [
             (COMMON, true),
             (BROKEN_IN_0_4, release.version != "0.4.0"),

@@ -193,7 +193,7 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
     assert_eq!(new.http.events("a").await?.len(), 1);
 
     cluster.shut_down(NodeId(0)).await?;
-    cluster.set_program_of(NodeId(0), Path::new(PROGRAM));
+    cluster.set_program_of(NodeId(0), Path::new(*PROGRAM));
     cluster.up().await?;
     until("version 3", async || is_added("config?keep=true").await).await?;
     // This gateway has made no request since the restart, and may still be reconnecting.

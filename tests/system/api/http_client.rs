@@ -46,7 +46,7 @@ impl ApiGateway {
         flags: &str,
         variables: &[(&str, &str)],
     ) -> Result<ApiGateway, Failed> {
-        ApiGateway::start_program(PROGRAM, cluster, flags, variables).await
+        ApiGateway::start_program(*PROGRAM, cluster, flags, variables).await
     }
 
     /// Like [`ApiGateway::start_with`], with any program, such as that of a release.

@@ -62,7 +62,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("api::a_gateway_serves_only_the_expected_cluster", positions::expected_id),
         test("api::positions_in_cut_history_are_gone", positions::cut_history),
-        test("api::replicas_watch_who_leads", || locks::watch(PROGRAM)),
+        test("api::replicas_watch_who_leads", || locks::watch(*PROGRAM)),
         test_if("api::watchers_poll_earlier_members", &[Released(release("0.6.0"))], || {
             locks::watch(release("0.6.0").program)
         }),

@@ -124,7 +124,7 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
     assert_eq!(running.http.call(&released_position).await?.ok()["more"], false);
 
     cluster.shut_down(NodeId(0)).await?;
-    cluster.set_program_of(NodeId(0), Path::new(PROGRAM));
+    cluster.set_program_of(NodeId(0), Path::new(*PROGRAM));
     cluster.up().await?;
     cluster.wait_for_id().await?;
     let new = ApiGateway::start(&cluster, "").await?;

@@ -73,7 +73,7 @@ async fn manual() -> Result<(), Failed> {
             .map_or(line.to_owned(), |(start, _)| format!("{start} --first-slot {suggested}"));
         let mut shell = command("sh", "-c");
         let script = format!("exec \"$0\" {}", line.trim_end_matches('&'));
-        shell.args([&script, PROGRAM]).current_dir(folder).env("INDELIBLE_BALLAST", "0");
+        shell.args([&script, *PROGRAM]).current_dir(folder).env("INDELIBLE_BALLAST", "0");
         if line.ends_with('&') {
             nodes.push(shell.stderr(Stdio::null()).start()?);
             continue;

@@ -106,7 +106,7 @@ async fn chat() -> Result<(), Failed> {
     cluster.ready(TIMEOUT).await?;
     final_checks::verify(&cluster.cluster_file())?;
     cluster.kill_all(&[0, 1, 2].map(NodeId));
-    proof::prove(Path::new(PROGRAM), &cluster, &acknowledged)?;
+    proof::prove(Path::new(*PROGRAM), &cluster, &acknowledged)?;
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use crate::support::{Output, PROGRAM, Run, TestCluster, command, entries};
 fn rotate(cluster: &TestCluster) -> Result<Output, Failed> {
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/kubernetes/backup/rotate.sh");
-    let programs = Path::new(PROGRAM).parent().ok_or("no folder")?;
+    let programs = Path::new(*PROGRAM).parent().ok_or("no folder")?;
     let mut shell = command("sh", "");
     shell.arg(script).current_dir(cluster.path("backups")).env("GENERATIONS", "1");
     shell.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));

@@ -81,11 +81,11 @@ async fn huge_files() -> Result<(), Failed> {
 /// a terminal, if a typed id needs confirmation, or if `lock list` takes a lock called `list`
 /// without a hint. Also fails if an error names an invalid global variable twice.
 async fn mistakes() -> Result<(), Failed> {
-    let refused = command(PROGRAM, "status").env("INDELIBLE_LOG_FORMAT", "bad").run()?;
+    let refused = command(*PROGRAM, "status").env("INDELIBLE_LOG_FORMAT", "bad").run()?;
     assert_eq!(refused.err.matches("INDELIBLE_LOG_FORMAT=bad").count(), 1);
     let cluster = TestCluster::running_as(1, &[], only(Service::Lock)).await?;
     let remove = |id: &str| {
-        let mut remove = command(PROGRAM, &format!("remove {id} -f"));
+        let mut remove = command(*PROGRAM, &format!("remove {id} -f"));
         remove.arg(cluster.cluster_file()).env("INDELIBLE_ID", "0").stdin(Stdio::inherit());
         rexpect::session::spawn_command(remove, Some(TIMEOUT.as_secs() * 1000))
     };

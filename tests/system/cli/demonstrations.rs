@@ -93,7 +93,7 @@ impl Shell {
     fn start(folder: &Path, port: u16) -> Result<Shell, Failed> {
         let (bin, output) = (folder.join(".bin"), folder.join(".output"));
         fs::create_dir(&bin)?;
-        std::os::unix::fs::symlink(fs::canonicalize(PROGRAM)?, bin.join("indelible"))?;
+        std::os::unix::fs::symlink(fs::canonicalize(*PROGRAM)?, bin.join("indelible"))?;
         let file = File::options().create(true).append(true).open(&output)?;
         let mut bash = command("bash", "");
         bash.current_dir(folder).process_group(0).env("INDELIBLE_PORT", port.to_string());

@@ -111,7 +111,7 @@ async fn restarted() -> Result<(), Failed> {
     let paste = |line: &str| -> Result<Command, Failed> {
         let words = line.rsplit_once("indelible ").ok_or("a command")?.1;
         let mut shell = command("sh", "-c");
-        shell.args([&format!("exec \"$0\" {words}"), PROGRAM]).current_dir(&folder);
+        shell.args([&format!("exec \"$0\" {words}"), *PROGRAM]).current_dir(&folder);
         Ok(shell)
     };
     let mut members = Vec::new();

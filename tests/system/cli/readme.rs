@@ -115,7 +115,7 @@ async fn tutorial() -> Result<(), Failed> {
         let may_repeat = line == "indelible verify";
         until(line, async || {
             let mut shell = command("sh", "-ec");
-            shell.arg(&script).arg(PROGRAM).current_dir(&folder).env("no_proxy", "*");
+            shell.arg(&script).arg(*PROGRAM).current_dir(&folder).env("no_proxy", "*");
             let output = shell.run_async().await?;
             let is_as_shown =
                 output.status == 0 && shown.lines().all(|it| has_line(&output.out, it));

@@ -228,7 +228,7 @@ async fn without_id() -> Result<(), Failed> {
     chat.run()?.fails(CONFIG, "(which has no ID)")?;
 
     cluster.shut_down(NodeId(0)).await?;
-    cluster.set_program_of(NodeId(0), Path::new(PROGRAM));
+    cluster.set_program_of(NodeId(0), Path::new(*PROGRAM));
     cluster.up().await?;
     let id = cluster.wait_for_id().await?;
     cluster.command(&format!("members --write=new.toml --cluster-id={id}")).run()?.success()?;

@@ -34,7 +34,7 @@ async fn played(step: Step, f: u16) -> Result<(), Failed> {
     let options = Options {
         data: data.path().to_owned(),
         keep: false,
-        program: PROGRAM.into(),
+        program: (*PROGRAM).into(),
         f,
         seed: scale::seed(),
     };

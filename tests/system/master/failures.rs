@@ -109,7 +109,7 @@ fn killed_client() -> Result<(), Failed> {
 fn rejected() -> Result<(), Failed> {
     let data = data()?;
     let (program, wrapper) = (data.path().join("indelible"), data.path().join("wrapper"));
-    fs::hard_link(PROGRAM, &program)?;
+    fs::hard_link(*PROGRAM, &program)?;
     let exabyte = 1_u64 << 60;
     let script = format!("#!/bin/bash\nexec '{PROGRAM}' \"${{@/min-free=0/min-free={exabyte}}}\"");
     // A file that this process has open for writing could be busy when it is executed.

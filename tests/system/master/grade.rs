@@ -65,7 +65,7 @@ fn leftovers() -> Result<(), Failed> {
             fs::write(folder.path().join(name), text)?;
         }
         let line = format!("{job} exec \"$0\" grade a.test --limit 60s");
-        let output = command("sh", "-c").args([&line, PROGRAM]).current_dir(&folder).run()?;
+        let output = command("sh", "-c").args([&line, *PROGRAM]).current_dir(&folder).run()?;
         let survives = |name: &str| {
             let pid = fs::read_to_string(folder.path().join(name)).unwrap_or_default();
             let process = pid.trim().parse().ok().and_then(Process::of);

@@ -289,7 +289,7 @@ fn timed_clears(before: &str, count: usize) -> Result<(Duration, Duration), Fail
 /// Runs the master through a shell, as a grader does. The shell must end with the master.
 fn shell() -> Result<(), Failed> {
     let data = data()?;
-    let program = Path::new(PROGRAM);
+    let program = Path::new(*PROGRAM);
     let line = format!("'{}' master --data '{}'", program.display(), data.path().display());
     let mut command = Command::new("sh");
     command.arg("-c").arg(line);

@@ -15,7 +15,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("membership::cluster_id::an_id_outlasts_all_stores", outlasts_all_stores),
         test("membership::cluster_id::a_stale_address_harms_neither_twin", async || {
-            stale_address(Path::new(PROGRAM)).await
+            stale_address(Path::new(*PROGRAM)).await
         }),
         test_if(
             "membership::cluster_id::a_twin_of_release_0_4_does_no_harm",
@@ -112,7 +112,7 @@ async fn stale_address(program_of_twin: &Path) -> Result<(), Failed> {
     let mut restart_order = [(&mut own, "own"), (&mut twin, "twin")];
     // The twin has recorded the stale address. An earlier release adopts the member addresses in
     // any greeting, so two of its nodes can lose each other if that address answers as they start.
-    if program_of_twin != Path::new(PROGRAM) {
+    if program_of_twin != Path::new(*PROGRAM) {
         restart_order.reverse();
     }
     check_unharmed(restart_order).await
@@ -149,7 +149,7 @@ async fn upgrade() -> Result<(), Failed> {
         cluster.send("line\n")?;
         assert!(ALL.iter().all(|node| !cluster.log(*node).contains(SETTLED)));
         cluster.shut_down(node).await?;
-        cluster.set_program_of(node, Path::new(PROGRAM));
+        cluster.set_program_of(node, Path::new(*PROGRAM));
         cluster.up().await?;
     }
     settled_id(&cluster, [1, 1, 1]).await?;

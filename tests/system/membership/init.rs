@@ -155,7 +155,7 @@ async fn beside_release() -> Result<(), Failed> {
     cluster.up().await?;
 
     cluster.wipe(new)?;
-    cluster.set_program_of(new, Path::new(PROGRAM));
+    cluster.set_program_of(new, Path::new(*PROGRAM));
     cluster.set_flags_of(new, &INIT);
     cluster.start(new)?;
     is_refused(&mut cluster, new).await

@@ -136,7 +136,7 @@ async fn trimmed() -> Result<(), Failed> {
     history::all_show(&mut cluster, 3, |status| status.trimmed > Slot(100)).await?;
     cluster.ready(TIMEOUT).await?;
     cluster.kill_all(&NODES);
-    proof::prove(Path::new(PROGRAM), &cluster, &[])?;
+    proof::prove(Path::new(*PROGRAM), &cluster, &[])?;
     let said = cluster.offline("inspect node-0 --entries").run()?.out;
     fs::write(cluster.path("said.log"), &said)?;
     let found = audit_all(&cluster, "--acks said.log", 0)?;

@@ -71,7 +71,7 @@ async fn time_checks(release: &Release) -> Result<(), Failed> {
     cluster.up().await?;
 
     cluster.shut_down(LAST).await?;
-    cluster.set_program_of(LAST, Path::new(PROGRAM));
+    cluster.set_program_of(LAST, Path::new(*PROGRAM));
     cluster.up().await?;
     lines_age(&cluster).await?;
     let file = cluster.path("backup");
@@ -97,7 +97,7 @@ async fn witness(release: &Release) -> Result<(), Failed> {
     const WITNESS: NodeId = NodeId(2);
     let mut cluster = TestCluster::plaintext(options(3), Cluster::with_all_services)?;
     cluster.set_witness(WITNESS)?;
-    for (program, version) in [(release.program, 2), (PROGRAM, 3)] {
+    for (program, version) in [(release.program, 2), (*PROGRAM, 3)] {
         cluster.kill(WITNESS);
         cluster.set_program_of(WITNESS, Path::new(program));
         cluster.up().await?;

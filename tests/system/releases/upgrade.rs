@@ -61,7 +61,7 @@ async fn upgrade(release: &Release) -> Result<(), Failed> {
     let mut it = start(release).await?;
     let can_reconfigure = release.protocol >= CHANGING;
     if can_reconfigure {
-        it.works_with(PROGRAM, NODES).await?;
+        it.works_with(*PROGRAM, NODES).await?;
     }
     let old_leader = it.cluster.wait_for_leader().await?;
     let [first, second] = [1, 2].map(|step| NodeId((old_leader.0 + step) % NODES));
@@ -70,7 +70,7 @@ async fn upgrade(release: &Release) -> Result<(), Failed> {
     it.shows_versions(release.version).await?;
     it.let_lead(true).await?;
     if can_reconfigure {
-        it.works_with(PROGRAM, NODES + 1).await?;
+        it.works_with(*PROGRAM, NODES + 1).await?;
     } else {
         it.refuses_removal(second, old_leader).await?;
     }
@@ -91,7 +91,7 @@ async fn upgrade(release: &Release) -> Result<(), Failed> {
     for node in cluster.alive() {
         cluster.shut_down(node).await?;
     }
-    for program in [released, PROGRAM] {
+    for program in [released, *PROGRAM] {
         proof::prove(Path::new(program), &cluster, &acknowledged)?;
     }
     eprintln!("upgrade: {} acknowledged", acknowledged.len());
@@ -125,7 +125,7 @@ impl Upgrade {
             self.cluster.shut_down(node).await?;
         }
         self.cluster
-            .set_program_of(node, Path::new(if upgraded { PROGRAM } else { self.released }));
+            .set_program_of(node, Path::new(if upgraded { *PROGRAM } else { self.released }));
         let certs = self.cluster.path(&format!("certs/node-{}", node.0));
         let certs = format!("--certs={}", certs.display());
         let flags = [certs.as_str(), "--tls=prefer"];
@@ -167,7 +167,7 @@ impl Upgrade {
             let log = cluster.log(node);
             assert!(joiner.is_alive(), "{program} joins: {log}");
             let has_snapshot = !history::snapshots(&cluster.store(node)).is_empty();
-            let promoted = if program == PROGRAM {
+            let promoted = if program == *PROGRAM {
                 "this node is now a voting member (promoted at slot "
             } else {
                 "this node votes from slot "
@@ -184,7 +184,7 @@ impl Upgrade {
 
     /// Checks that `removed` stays a member, because `earlier` runs the released program.
     async fn refuses_removal(&self, removed: NodeId, earlier: NodeId) -> Result<(), Failed> {
-        let refused = run(&self.cluster, PROGRAM, &format!("remove {}", removed.0)).await?;
+        let refused = run(&self.cluster, *PROGRAM, &format!("remove {}", removed.0)).await?;
         let why = format!("node {} runs a release that does not support membership", earlier.0);
         refused.fails(exit::UNAVAILABLE, &why).map(drop)
     }
@@ -193,8 +193,8 @@ impl Upgrade {
     async fn shows_versions(&self, version: &str) -> Result<(), Failed> {
         let expected = self.upgraded.map(|it| if it { env!("CARGO_PKG_VERSION") } else { version });
         until("`status` shows each version", async || {
-            let json = run(&self.cluster, PROGRAM, "status --json").await?.json();
-            let table = run(&self.cluster, PROGRAM, "status").await?.out;
+            let json = run(&self.cluster, *PROGRAM, "status --json").await?.json();
+            let table = run(&self.cluster, *PROGRAM, "status").await?.out;
             let mut rows = expected.iter().enumerate().zip(table.lines().skip(1));
             let is_shown =
                 rows.all(|((at, it), row)| json[at]["version"] == *it && row.ends_with(it));

@@ -32,7 +32,7 @@ pub(super) fn tests() -> Vec<Trial> {
 /// Fails if this program activates a new version of a service, proposes a new command, or adds a
 /// field to a snapshot, a record to the log, or a file to the store.
 async fn there_and_back(release: &Release) -> Result<(), Failed> {
-    let (old, new) = (release.program, PROGRAM);
+    let (old, new) = (release.program, *PROGRAM);
     let mut cluster = start(old).await?;
     let id = cluster.wait_for_id().await?;
     let mut users = Users::begin(&cluster, old).await?;

@@ -208,7 +208,7 @@ async fn replaced() -> Result<(), Failed> {
     let mut cluster = locks::running(1, &[]).await?;
     let file = cluster.cluster_file();
     let (program, new) = (cluster.path("program"), cluster.path("new"));
-    std::fs::copy(PROGRAM, &program)?;
+    std::fs::copy(*PROGRAM, &program)?;
     std::fs::write(&new, "no program")?;
     let holder = Holder::start(&file, &["a"])?;
     let mut waiting = support::command(&program, "lock -f");
@@ -409,7 +409,7 @@ async fn sessions() -> Result<(), Failed> {
 /// The first process of a container belongs to a session outside, whose id it cannot see.
 async fn contained() -> Result<(), Failed> {
     let mut cluster = locks::running(1, &[]).await?;
-    let mut lock = need::container(PROGRAM);
+    let mut lock = need::container(*PROGRAM);
     lock.args(["lock", "-f"]).arg(cluster.cluster_file()).args(["a", "--", "echo", "it runs"]);
     assert_eq!(lock.run()?.success()?, "it runs\n");
     kill_and_audit(&mut cluster)

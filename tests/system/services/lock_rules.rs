@@ -511,7 +511,7 @@ async fn capabilities() -> Result<(), Failed> {
     )?;
     cluster.up().await?;
     let folder = support::data()?;
-    fs::copy(PROGRAM, folder.path().join("program"))?;
+    fs::copy(*PROGRAM, folder.path().join("program"))?;
     fs::copy(cluster.cluster_file(), folder.path().join("cluster.toml"))?;
     support::command("chmod", "-R a+rX").arg(folder.path()).run()?.success()?;
     // What `setcap cap_net_bind_service=+ep` writes.

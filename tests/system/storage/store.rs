@@ -160,7 +160,7 @@ fn no_reserving() -> Result<(), Failed> {
     let store = format!("--store={}", path.display());
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fallocate"]);
-    strace.args(["-e", "inject=fallocate:error=EOPNOTSUPP", PROGRAM]);
+    strace.args(["-e", "inject=fallocate:error=EOPNOTSUPP", *PROGRAM]);
     strace.args(["format", "--cluster=room", "--peer=0=127.0.0.1:1", "--id=0", &store]);
     let made = strace.arg("--ballast=20000000").output()?;
     assert!(made.status.success(), "{made:?}");
@@ -239,7 +239,7 @@ fn killed_format() -> Result<(), Failed> {
         let inject = format!("inject=fsync:signal=KILL:when={point}");
         let mut strace = Command::new("strace");
         strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync", "-e", &inject]);
-        if strace.args([PROGRAM, "format"]).args(flags).output()?.status.success() {
+        if strace.args([*PROGRAM, "format"]).args(flags).output()?.status.success() {
             break;
         }
         kills += 1;

@@ -179,7 +179,7 @@ impl Traced {
         let strace = strace.stdout(Stdio::null()).stderr(Stdio::null()).start()?;
         let parent = Process::of(strace.id()).ok_or("strace has ended")?;
         // At its start, strace forks another child to test the features of the kernel.
-        let is_node = |child: &Process| child.arguments().first().is_some_and(|it| it == PROGRAM);
+        let is_node = |child: &Process| child.arguments().first().is_some_and(|it| it == *PROGRAM);
         let node = async || Ok(parent.descendants().into_iter().find(is_node));
         Ok(Traced { node: until("strace starts the node", node).await?, strace })
     }

@@ -72,7 +72,7 @@ pub(crate) fn disks(
     cluster.check_health();
     let all = cluster.alive();
     cluster.kill_all(&all);
-    proof::prove(Path::new(PROGRAM), cluster, acknowledged)?;
+    proof::prove(Path::new(*PROGRAM), cluster, acknowledged)?;
     Ok(())
 }
 

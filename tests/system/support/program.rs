@@ -1,21 +1,42 @@
 //! Commands, their output, and child processes that end with their test.
 
 use std::ffi::OsStr;
+use std::fmt;
 use std::io::{Seek, Write};
 use std::ops::{Deref, DerefMut};
 use std::process::{self, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 
 use libtest_mimic::Failed;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{TIMEOUT, certificates, until};
 
-/// The program under test. `make test` selects the release build. `cargo test` uses the debug
-/// build, which checks for overflows and takes twice the time.
-pub(crate) const PROGRAM: &str = match option_env!("INDELIBLE_PROGRAM") {
-    Some(program) => program,
-    None => env!("CARGO_BIN_EXE_indelible"),
-};
+/// The environment variable with which the full tier selects the release binary. It is read at run
+/// time, so that both tiers share one build of the tests.
+pub(super) const PROGRAM_VARIABLE: &str = "INDELIBLE_PROGRAM";
+
+/// The binary under test. By default, this is the unoptimized one that cargo builds for the tests.
+pub(crate) static PROGRAM: ProgramPath = ProgramPath(LazyLock::new(|| {
+    std::env::var(PROGRAM_VARIABLE).map_or(env!("CARGO_BIN_EXE_indelible"), |path| path.leak())
+}));
+
+/// A lazily initialized path that can appear in a format string.
+pub(crate) struct ProgramPath(LazyLock<&'static str>);
+
+impl Deref for ProgramPath {
+    type Target = &'static str;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl fmt::Display for ProgramPath {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
 
 /// The documented exit statuses. They are repeated here, so that a changed status fails a test.
 pub(crate) mod exit {
@@ -32,7 +53,7 @@ pub(crate) mod exit {
 
 /// Returns a command of the program under test. See [`command`].
 pub(crate) fn indelible(line: &str) -> Command {
-    command(PROGRAM, line)
+    command(*PROGRAM, line)
 }
 
 /// Returns a command without input and without the user's `INDELIBLE_` variables. Once the test has
@@ -42,7 +63,8 @@ pub(crate) fn command(program: impl AsRef<OsStr>, line: &str) -> Command {
     let mut command = Command::new(program);
     command.args(line.split_whitespace()).stdin(Stdio::null());
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("INDELIBLE_") {
+        // A child that plays a role must test the same binary as its parent.
+        if name.to_string_lossy().starts_with("INDELIBLE_") && name != PROGRAM_VARIABLE {
             command.env_remove(name);
         }
     }

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Measurement, Trial};
 
+use super::program::PROGRAM_VARIABLE;
+
 /// Returns `quick` by default, and `full` at the levels full and soak.
 pub(crate) fn count<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
@@ -29,7 +31,7 @@ pub(crate) fn load<T>(reduced: T, normal: T) -> T {
 /// Returns whether the binary under test is optimized.
 pub(crate) fn is_optimized() -> bool {
     // Without the variable, cargo builds the binary with the same profile as the tests.
-    option_env!("INDELIBLE_PROGRAM").is_some() || !cfg!(debug_assertions)
+    std::env::var_os(PROGRAM_VARIABLE).is_some() || !cfg!(debug_assertions)
 }
 
 /// Returns the value for the level of this run.

@@ -22,14 +22,16 @@ pub(super) fn tests() -> Vec<Trial> {
     let old = release("0.5.0");
     let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old), FullCounts]);
     let mut tests = vec![
-        test_if("api::python::calls_keep_their_promises", &python, || checks("calls.py", PROGRAM)),
-        test_if("api::python::calls_fail_over", &python, || checks("failover.py", PROGRAM)),
-        test_if("api::python::clients_outlast_forks", &python, || checks("forks.py", PROGRAM)),
-        test_if("api::python::programs_end_cleanly", &python, || checks("shutdown.py", PROGRAM)),
-        test_if("api::python::workers_handle_jobs", &python, || checks("workers.py", PROGRAM)),
-        test_if("api::python::the_pytest_fixture_works", &python, || checks("fixture.py", PROGRAM)),
+        test_if("api::python::calls_keep_their_promises", &python, || checks("calls.py", *PROGRAM)),
+        test_if("api::python::calls_fail_over", &python, || checks("failover.py", *PROGRAM)),
+        test_if("api::python::clients_outlast_forks", &python, || checks("forks.py", *PROGRAM)),
+        test_if("api::python::programs_end_cleanly", &python, || checks("shutdown.py", *PROGRAM)),
+        test_if("api::python::workers_handle_jobs", &python, || checks("workers.py", *PROGRAM)),
+        test_if("api::python::the_pytest_fixture_works", &python, || {
+            checks("fixture.py", *PROGRAM)
+        }),
         test_if("api::python::calls_work_at_0_5", &with_old, || checks("calls.py", old.program)),
-        test_if("api::python::the_programs_outlast_faults", &python, || programs::faults(PROGRAM)),
+        test_if("api::python::the_programs_outlast_faults", &python, || programs::faults(*PROGRAM)),
         test_if("api::python::the_programs_outlast_faults_of_0_5", &with_old, || {
             programs::faults(old.program)
         }),
@@ -86,7 +88,7 @@ async fn checks(script: &str, program: &str) -> Result<(), Failed> {
 
 /// Returns the median time from the call of `append` to the start of its job, and the goal.
 async fn job_latency() -> Result<(Duration, Duration), Failed> {
-    let seconds = run_script("latency.py", PROGRAM, 3).await?.trim().parse()?;
+    let seconds = run_script("latency.py", *PROGRAM, 3).await?.trim().parse()?;
     Ok((Duration::from_secs_f64(seconds), Duration::from_millis(20)))
 }
 
@@ -97,7 +99,7 @@ async fn run_script(script: &str, program: &str, nodes: u16) -> Result<String, F
     let gateway = ApiGateway::start_program(program, &cluster, "--tokens=tokens", &[]).await?;
     let mut python = Installed::in_folder_of(&cluster)?.python("-B");
     python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/api/python").join(script));
-    python.args([&gateway.http.address, PROGRAM, &cluster.flag]);
+    python.args([&gateway.http.address, *PROGRAM, &cluster.flag]);
     // The script gives each check a deadline. One for all would be too short on a busy machine.
     python.run()?.success()
 }

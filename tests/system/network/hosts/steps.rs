@@ -43,7 +43,7 @@ pub(super) fn play(wanted: &str, data: &Path) -> Option<Scenario> {
 /// Runs a step of the demonstration. A failure quotes the step's output.
 async fn played(step: Step, data: PathBuf) -> Result<(), Failed> {
     let options =
-        views::Options { data, keep: false, program: PROGRAM.into(), f: F, seed: scale::seed() };
+        views::Options { data, keep: false, program: (*PROGRAM).into(), f: F, seed: scale::seed() };
     let (mut ground, mut out) = (OnHosts(None), Vec::new());
     let ended = views::play(&options, &[step], &mut ground, &mut out).await;
     let printed = String::from_utf8(out)?;

@@ -179,7 +179,7 @@ fn unit() -> Result<(), Failed> {
     for (name, unit) in [("indelible@0.service", UNIT), ("indelible-web.service", GATEWAY_UNIT)] {
         // The program of the unit is not installed here.
         let file = folder.path().join(name);
-        fs::write(&file, unit.replace("/usr/bin/indelible", PROGRAM))?;
+        fs::write(&file, unit.replace("/usr/bin/indelible", *PROGRAM))?;
         quiet(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(file))?;
     }
     Ok(())

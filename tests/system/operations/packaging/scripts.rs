@@ -20,7 +20,7 @@ const SETUP: &str = r#"
 fn shell(cluster: &TestCluster, script: &str) -> Result<Output, Failed> {
     let mut shell = command("sh", "-ec");
     shell.arg(script).current_dir(cluster.folder());
-    shell.env("ROOT", env!("CARGO_MANIFEST_DIR")).env("PROGRAM", PROGRAM);
+    shell.env("ROOT", env!("CARGO_MANIFEST_DIR")).env("PROGRAM", *PROGRAM);
     shell.env("PATH", format!("{}:/usr/bin:/bin", cluster.path("bin").display()));
     shell.env("INDELIBLE_REPLICAS", cluster.address(NodeId(0))).run()
 }

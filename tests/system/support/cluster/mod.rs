@@ -33,7 +33,7 @@ pub(crate) fn options(nodes: u16) -> Options {
         nodes,
         data: env!("CARGO_TARGET_TMPDIR").into(),
         keep: false,
-        program: PROGRAM.into(),
+        program: (*PROGRAM).into(),
         allow_faults: false,
         log: "info".to_owned(),
     }

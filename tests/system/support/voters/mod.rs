@@ -73,7 +73,7 @@ impl<'r> PollCommands<'r> {
 
     pub(crate) fn command(&self, words: &[&str]) -> Command {
         let (name, rest) = words.split_first().expect("a command");
-        let mut line = self.enter.iter().map(String::as_str).chain([PROGRAM]);
+        let mut line = self.enter.iter().map(String::as_str).chain([*PROGRAM]);
         let mut command = command(line.next().expect("a program"), "");
         command.args(line).args(["poll", name, "-f"]).arg(self.cluster.cluster_file()).args(rest);
         command.arg(format!("--connect-timeout={}", self.timeout));

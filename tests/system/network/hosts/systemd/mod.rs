@@ -48,7 +48,7 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     let hosts = Hosts::make(4)?;
     fs::create_dir_all(work.join("target/release"))?;
     set_mode(work, 0o700)?;
-    symlink(PROGRAM, work.join("target/release/indelible"))?;
+    symlink(*PROGRAM, work.join("target/release/indelible"))?;
     symlink(Path::new(ROOT).join("packaging"), work.join("packaging"))?;
     fs::write(work.join("room.toml"), cluster_file("room", |_| String::new()))?;
     let named = |id| format!("tls_name = \"node-{id}.room\"\n");
@@ -313,7 +313,7 @@ async fn downgrade(machine: &Machine) -> Result<(), Failed> {
     machine
         .run_as_member(&format!("{}; systemctl restart indelible@0", install(release.program)))?;
     machine.wait(&format!("{} | grep -F 0.5.0", follows(machine.id))).await?;
-    machine.run(&(install(PROGRAM) + "\n" + &typed(PIN))).map(drop)
+    machine.run(&(install(*PROGRAM) + "\n" + &typed(PIN))).map(drop)
 }
 
 /// Fails if pinned members that may create their stores found a cluster.
