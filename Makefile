@@ -12,6 +12,7 @@ BENCH := $(CARGO) bench --locked --features bench
 # Where cargo builds; COMMAND says target/release, wherever that is.
 BUILT := $(or $(CARGO_TARGET_DIR),$(CARGO_BUILD_TARGET_DIR),target)/release/indelible
 BINARY := target/release/indelible
+RELEASE_PROGRAM := INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY)
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 RELEASES := tests/released/releases.txt
@@ -40,41 +41,41 @@ demo:
 	@$(MAKE) --no-print-directory build
 	@$(BINARY) demo kill
 
-## Runs all test suites with few iterations. COUNTS=full runs as many as CI does.
-# The system tests run the release program. `make soak` runs a slower one that checks for overflows.
-test: build
-	@tests/run target/test-logs $(COUNTS) $(MAKE) --no-print-directory --assume-old=build
-
-TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) NEXTEST_TEST_THREADS=4 \
-	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4)
-# Incremental state and debug information cost time and disk space in a first build. `test-subject`
-# and `quick`, which follow each edit, keep them.
-LEAN_BUILD = CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
-TEST = $(TEST_ENV) $(LEAN_BUILD) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
+TEST = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) $(TIER_ENV) $(CARGO) test --locked
 OTHER_TESTS = --test '*' --examples
-# Without optimisation, the simulator's own scenarios take minutes. `seeds` runs it optimised.
-SKIP_SLOW = -- $(foreach part,faults run tests topics twins world,--skip sim::$(part)::)
+# The unit tests of the full tier are marked as ignored, so that `cargo test` omits them. These
+# three ignored tests need gigabytes of memory, and are in neither tier.
+ALL_UNIT_TESTS = --include-ignored --skip a_larger_world_that_a_member_leaves \
+	--skip the_full_world_keeps_every_law --skip a_duel_of_three_campaigns_keeps_every_law
+# Overrides the quick tier's count in .cargo/config.toml.
+ALL_PROPERTY_CASES = PROPTEST_CASES=256
 
 ifeq ($(COUNTS),full)
-# cargo-nextest prints the duration of each test. Optimisation saves the unit tests more time than
+TIER_BUILD = build
+TIER_ENV = $(RELEASE_PROGRAM) $(ALL_PROPERTY_CASES)
+# cargo-nextest prints the duration of each test. Optimization saves the unit tests more time than
 # it costs; assertions and overflow checks stay on.
-UNIT_TESTS = $(TEST_ENV) $(LEAN_BUILD) $(CARGO) \
-	$(if $(shell command -v cargo-nextest),nextest run,test) --locked --lib \
+UNIT_TESTS = MAKEFLAGS= INDELIBLE_COUNTS=full $(TIER_ENV) NEXTEST_TEST_THREADS=4 CARGO_INCREMENTAL=0 \
+	$(CARGO) $(if $(shell command -v cargo-nextest),nextest run,test) --locked --lib \
 	--config profile.dev.package.indelible.opt-level=1
+UNIT_TEST_FILTER = -- $(ALL_UNIT_TESTS)
 BUILD_TESTS = $(UNIT_TESTS) --no-run && $(TEST) $(OTHER_TESTS) --no-run
 else
 UNIT_TESTS = $(TEST) --lib
-UNIT_TEST_FILTER = $(SKIP_SLOW)
 # One command compiles the library with its unit tests and without them at the same time.
 BUILD_TESTS = $(UNIT_TESTS) $(OTHER_TESTS) --no-run
 endif
+
+## Runs the quick tier, like `cargo test`. COUNTS=full runs all tests, with the release binary.
+test: $(TIER_BUILD)
+	@tests/run target/test-logs $(COUNTS) $(MAKE) --no-print-directory --assume-old=build
 
 ## Runs the unit tests and shows their full output (part of `make test`).
 unit-tests:
 	$(UNIT_TESTS) --no-fail-fast $(UNIT_TEST_FILTER)
 
 ## Runs the tests in tests/ and examples/ (part of `make test`).
-integration-tests: build
+integration-tests: $(TIER_BUILD)
 	$(TEST) $(OTHER_TESTS) --no-fail-fast
 
 ## Runs the examples in the documentation (part of `make test`).
@@ -82,31 +83,31 @@ doc-tests:
 	$(TEST) --doc
 
 ## Reruns tests with the settings of `make test`: ARGS='--test system -- backups::'.
-test-again: $(if $(filter system,$(ARGS)),build)
+test-again: $(if $(filter system,$(ARGS)),$(TIER_BUILD))
 	$(TEST) $(ARGS)
 
 SUBJECT_FOLDER = $(firstword $(subst ::, ,$(SUBJECT)))
 IN_SRC = $(wildcard src/$(SUBJECT_FOLDER) src/$(SUBJECT_FOLDER).rs)
 IN_SYSTEM = $(wildcard tests/system/$(SUBJECT_FOLDER))
-## Tests one module or test directory, without a release build: SUBJECT=node.
+## Tests one module or test directory in both tiers, with reduced counts: SUBJECT=node.
 # A subject is a module of src, a folder of tests/system, or a path such as node::transfer.
-test-subject:
+test-subject: $(TIER_BUILD)
 	$(if $(and $(SUBJECT),$(IN_SRC)$(IN_SYSTEM)),,$(error SUBJECT is "$(SUBJECT)"; expected a \
 		module in src or a directory in tests/system, such as node or backups))
-	$(TEST_ENV) $(CARGO) test --locked --no-fail-fast $(if $(IN_SRC),--lib) \
-		$(if $(IN_SYSTEM),--test system) -- $(SUBJECT)$(if $(findstring ::,$(SUBJECT)),,::)
+	$(TEST) --no-fail-fast $(if $(IN_SRC),--lib) $(if $(IN_SYSTEM),--test system) \
+		-- $(ALL_UNIT_TESTS) $(SUBJECT)$(if $(findstring ::,$(SUBJECT)),,::)
 
 ## Builds the tests without running them (part of `make test`).
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
 test-build: | $(filter released released-all,$(MAKECMDGOALS))
 	$(BUILD_TESTS)
 
-## Runs the simulator with many seeds (part of `make test`).
+## Runs the simulator with many seeds (part of `make test COUNTS=full`).
 # They keep the normal priority: beside other work, a lower one would leave them no processor time.
 # `make soak` runs a million seeds, which begin with these.
 seeds: build
-	$(BINARY) sim --count $(if $(filter full,$(COUNTS)),2000,200)
-	$(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)
+	$(BINARY) sim --count 2000
+	$(BINARY) sim --wal --count 5000
 
 ## Runs the master program on every test case in DIR, as the grader does.
 # DIR may also hold the folders tests and solutions.
@@ -135,8 +136,7 @@ target/node/package.json: tests/lint/package.json
 
 ## Runs the checks that need neither the release build nor real processes.
 quick: lint
-	$(TEST_ENV) $(CARGO) test --locked --lib --test tidy --test golden --test released_paths \
-		$(SKIP_SLOW)
+	$(TEST) --lib --test tidy --test golden --test released_paths
 
 ## Runs all lints, the tests and the cases, and builds the benchmarks.
 check: lint lint-scripts test cases
@@ -153,8 +153,11 @@ licenses:
 soak: build released-all
 	@seed=$${INDELIBLE_SEED:-$$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}; \
 	echo "soak test seed: INDELIBLE_SEED=$$seed"; \
-	INDELIBLE_SOAK=1 INDELIBLE_COUNTS=full INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed \
-		PROPTEST_CASES=5000 $(CARGO) test --locked --no-fail-fast || \
+	export INDELIBLE_SOAK=1 INDELIBLE_COUNTS=full INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed \
+		PROPTEST_CASES=5000; \
+	$(CARGO) test --locked --no-fail-fast --lib $(OTHER_TESTS) \
+		-- $(ALL_UNIT_TESTS) --skip runner::every_planted_bug_is_found && \
+	$(CARGO) test --locked --doc || \
 		{ echo "to reproduce this run: make soak INDELIBLE_SEED=$$seed"; exit 1; }
 	$(BINARY) sim --count 1000000
 	$(BINARY) sim --wal --count 1000000
@@ -169,7 +172,7 @@ sim: build
 ## Checks that the simulator or a test catches each planted bug in tests/sabotage.
 # PATCHES="007 012" selects bugs by the beginning of their names, and SEEDS=new records new seeds.
 sabotage:
-	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" \
+	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" $(ALL_PROPERTY_CASES) \
 		$(CARGO) test --locked --test tidy -- --ignored --nocapture planted_bugs::runner
 
 ## Measures the throughput of the core, the log and three nodes, with criterion.
@@ -188,6 +191,7 @@ LIST_MEASUREMENTS = echo "usage: make measure NAME=x, where x is one of:"; \
 BUILD = $(MAKE) --no-print-directory build
 # These measurements are system tests, which then run one at a time with their full counts.
 measure: COUNTS := full
+measure: TIER_ENV := $(RELEASE_PROGRAM)
 SYSTEM_BENCH = $(BUILD) && $(TEST) --test system -- --bench --format terse
 
 # Chat messages through the HTTP API, and gateway memory use with 256 streams.
@@ -250,7 +254,7 @@ released:
 released-all: released
 	+@$(BUILD_RELEASES)
 target/released/indelible-%: Cargo.toml Cargo.lock
-	$(LEAN_BUILD) CARGO=$(CARGO) tests/build-released $* $@
+	CARGO_INCREMENTAL=0 CARGO=$(CARGO) tests/build-released $* $@
 
 ## Creates a tarball of the committed sources and vendored crates, for offline builds.
 # With --quiet, cargo would not print the configuration that selects the vendored crates.

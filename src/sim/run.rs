@@ -211,6 +211,7 @@ mod tests {
     use crate::test_counts::count;
 
     #[test]
+    #[ignore = "full tier"]
     fn a_calm_world_decides_everything() {
         let report = run_in(1, Scenario::calm(3, 64));
         assert!(report.answered > 50 && report.reads > 10, "{report:?}");
@@ -221,6 +222,7 @@ mod tests {
     /// Fails if a handover needs a pre-vote or loses a request, or if a leader stops taking
     /// requests after a failed handover.
     #[test]
+    #[ignore = "full tier"]
     fn a_calm_world_hands_over_without_an_election() {
         let mut scenario = Scenario::calm(3, 64);
         scenario.load.handover_ticks = 64;
@@ -237,6 +239,7 @@ mod tests {
 
     /// Fails if voters do nothing, or if nodes do not learn the time from their clocks.
     #[test]
+    #[ignore = "full tier"]
     fn a_calm_world_comes_to_results() {
         let mut scenario = Scenario::calm(3, 64);
         scenario.polling = PollWorkload::calm(3, 64);
@@ -245,6 +248,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn the_same_seed_is_the_same_run() {
         for seed in 0..count(2, 20) {
             assert_eq!(run(seed), run(seed));
@@ -283,6 +287,7 @@ mod tests {
     ];
 
     #[test]
+    #[ignore = "full tier"]
     fn seeds_that_found_bugs_pass() {
         for (bug, seed) in FOUND.into_iter().rev().take(count(3, FOUND.len())) {
             if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {
@@ -293,6 +298,7 @@ mod tests {
 
     /// Tests the checks themselves: they must detect a disk that acknowledges lost records.
     #[test]
+    #[ignore = "full tier"]
     fn a_disk_that_lies_is_caught() {
         for seed in 0..count(10, 50) {
             let mut scenario = Scenario::calm(3, 64);
@@ -307,6 +313,7 @@ mod tests {
 
     /// Fails if a node with a diverged state goes on, or if a node with the correct state stops.
     #[test]
+    #[ignore = "full tier"]
     fn only_nodes_with_a_diverged_state_stop() {
         for seed in 0..count(1, 20) {
             let mut scenario = Scenario::calm(5, 64);
@@ -318,6 +325,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn seeds() {
         let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse().ok());
         let from = number("INDELIBLE_SIM_FROM").unwrap_or(0);

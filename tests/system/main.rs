@@ -7,7 +7,8 @@
 //! Each test runs in a process of its own (`support::isolation`).
 //!
 //! A test whose tools are missing is skipped at run time, and the run ends with the reasons
-//! (`support::need`). `support::scale` sets the amount of work.
+//! (`support::need`). `support::tier` lists the tests that run by default, and `support::scale`
+//! sets the amount of work.
 //!
 //! Some tests need a special child process. Such a test runs this binary again: with the
 //! arguments `--role NAME ARGS..` the binary plays that role instead of running tests.
@@ -37,7 +38,7 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Trial};
 
-use crate::support::{durations, health, isolation, need, processes, scale, slow};
+use crate::support::{durations, health, isolation, need, processes, scale, tier};
 
 /// The main function of this binary as a child process.
 type Role = fn(&[String]) -> ExitCode;
@@ -86,11 +87,13 @@ fn main() -> ExitCode {
     // Most tests start a cluster and then wait, so more run at a time than there are processors.
     // A few for each processor keep it busy. More would only starve nodes and browsers.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let quick = (scale::load(2, 3) * processors).min(12);
-    let threads = if arguments.bench { 1 } else { scale::count(quick, 4) };
+    let threads = if arguments.bench { 1 } else { scale::count((2 * processors).min(12), 4) };
     arguments.test_threads = arguments.test_threads.or(Some(threads));
     scale::announce();
     let mut tests: Vec<Trial> = tests().iter().map(isolation::isolate).collect();
+    if tier::is_quick_run(&arguments) {
+        tests = tests.into_iter().map(tier::ignore_unless_quick).collect();
+    }
     if !arguments.list {
         tests.sort_by_key(start_order);
     }
@@ -101,7 +104,11 @@ fn main() -> ExitCode {
     if !arguments.bench {
         durations::print_slowest_first();
     }
-    eprint!("{}", need::skipped());
+    if tier::is_quick_run(&arguments) {
+        eprintln!("This was the quick tier. To run all tests: make test COUNTS=full");
+    } else {
+        eprint!("{}", need::skipped());
+    }
     conclusion.exit_code()
 }
 
@@ -158,7 +165,7 @@ fn tests() -> Vec<Trial> {
         isolation::tests(),
         need::tests(),
         processes::tests(),
-        slow::tests(),
+        tier::tests(),
         api::tests(),
         backups::tests(),
         cli::tests(),

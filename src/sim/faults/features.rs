@@ -79,6 +79,7 @@ mod tests {
 
     /// Fails if two features share their random numbers, or are chosen by a remainder of the seed.
     #[test]
+    #[ignore = "full tier"]
     fn features_are_independent() {
         const SEEDS: u64 = 20_000;
         let all = [Founding, Reformat, Sessions, Retention, Rollout, Leaps, LateCommits];

@@ -180,6 +180,7 @@ mod tests {
     /// Fails if a membership change needs an election, if a new member cannot vote, or if a removed
     /// member does not shut down.
     #[test]
+    #[ignore = "full tier"]
     fn members_come_and_go_in_a_calm_world() {
         for seed in 0..count(2, 8) {
             let mut scenario = Scenario::calm(1 + seed as u16 % 4, 64);
@@ -194,6 +195,7 @@ mod tests {
     /// Fails if the next leader waits for a timeout, or if the old leader does not redirect clients
     /// to it. The network reorders the messages of the two leaders.
     #[test]
+    #[ignore = "full tier"]
     fn when_a_leader_is_removed_the_next_one_leads_before_a_heartbeat() {
         const ELECTION: u64 = 1 << 14;
         for seed in 0..count(5, 20) {

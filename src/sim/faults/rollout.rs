@@ -207,6 +207,7 @@ mod tests {
 
     /// Fails if one of the checks fails, or if no run activates the version while faults happen.
     #[test]
+    #[ignore = "full tier"]
     fn versions_are_activated_under_faults() {
         let mut activated = 0;
         for seed in Feature::Rollout.seeds().take(count(8, 40)) {

@@ -54,6 +54,7 @@ fn waits_to_cut(world: &World) -> bool {
 /// Fails if history or a key goes by log time alone, if nothing reports the wait, or if setting log
 /// time back leaves the wait.
 #[test]
+#[ignore = "full tier"]
 fn a_leap_of_all_clocks_deletes_nothing() {
     let mut world = with_history(90 * DAY_MS, &[(None, 1000, YEAR_MS)]);
     run(&mut world, 1000);
@@ -66,6 +67,7 @@ fn a_leap_of_all_clocks_deletes_nothing() {
 
 /// Fails if a key expires, or history goes, when log time catches up with a member that returns.
 #[test]
+#[ignore = "full tier"]
 fn a_slow_clock_in_a_bare_majority_deletes_nothing() {
     let mut world = with_history(DAY_MS, &[(Some(NodeId(1)), 10_000, -YEAR_MS)]);
     world.crash_for(NodeId(2), "stays away", 3000);
@@ -82,6 +84,7 @@ fn a_slow_clock_in_a_bare_majority_deletes_nothing() {
 
 /// Fails if an outage cuts at once, or if an admin's order does not end the wait.
 #[test]
+#[ignore = "full tier"]
 fn cuts_after_an_outage_wait_for_an_admin() {
     let mut world = with_history(30 * DAY_MS, &[]);
     let written = Slot(world.checks.decided());
@@ -98,6 +101,7 @@ fn cuts_after_an_outage_wait_for_an_admin() {
 /// Fails if measured time is lost at a restart, or counts only while clients write. Also fails if a
 /// cluster without history goes on checking time.
 #[test]
+#[ignore = "full tier"]
 fn history_goes_on_time_when_idle_and_restarted() {
     const AGE_MS: u64 = 8000;
     for restarts in [false, true] {
@@ -118,6 +122,7 @@ fn history_goes_on_time_when_idle_and_restarted() {
 /// Fails if checks follow each other without a pause, and so measure no time, when a decision takes
 /// longer than their interval.
 #[test]
+#[ignore = "full tier"]
 fn history_ages_on_slow_disks() {
     let mut scenario = Scenario::calm(3, 4096);
     scenario.disk.commit_ticks = 600;

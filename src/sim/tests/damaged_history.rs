@@ -53,6 +53,7 @@ fn order_cut(world: &mut World, first: Slot) {
 /// damaged on any members but all. Fails if a repair needs one peer with the whole file, or drops
 /// an intact entry of a damaged one.
 #[test]
+#[ignore = "full tier"]
 fn all_patterns_of_four_damaged_entries_are_repaired() {
     let (mut world, entries) = cluster_with_history(0);
     for pattern in (0..7_usize.pow(4)).step_by(count(13, 1)) {
@@ -81,6 +82,7 @@ fn all_patterns_of_four_damaged_entries_are_repaired() {
 /// Fails if a reader skips a lost entry, if it cannot read the entries around it, or if the failed
 /// repair changes a file.
 #[test]
+#[ignore = "full tier"]
 fn without_any_copy_only_the_lost_slots_cannot_be_read() {
     let (mut world, entries) = cluster_with_history(0);
     let (lost, body) = &entries[10];
@@ -104,6 +106,7 @@ fn without_any_copy_only_the_lost_slots_cannot_be_read() {
 /// Fails if a cut that needs a damaged entry stops the node or cuts elsewhere, or if a restart
 /// cannot get past it. All members stall, each for another entry.
 #[test]
+#[ignore = "full tier"]
 fn a_cut_waits_for_the_repair_of_the_entries_that_it_reads() {
     for restarts in [false, true] {
         let (mut world, entries) = cluster_with_history(0);
@@ -128,6 +131,7 @@ fn a_cut_waits_for_the_repair_of_the_entries_that_it_reads() {
 
 /// Fails if a stalled member waits for ever for a copy that the others have cut and removed.
 #[test]
+#[ignore = "full tier"]
 fn a_stalled_member_fetches_a_snapshot_if_the_copies_are_cut() {
     let (mut world, entries) = cluster_with_history(10_000);
     let [.., away] = MEMBERS;
@@ -157,6 +161,7 @@ fn a_stalled_member_fetches_a_snapshot_if_the_copies_are_cut() {
 
 /// Fails if a source stops at a damaged entry, or sends the range without it.
 #[test]
+#[ignore = "full tier"]
 fn a_transfer_waits_for_the_repair_of_its_source() {
     let (mut world, entries) = cluster_with_history(0);
     for (node, (slot, body)) in MEMBERS[..2].iter().zip(&entries[5..]) {
@@ -173,6 +178,7 @@ fn a_transfer_waits_for_the_repair_of_its_source() {
 
 /// Fails if nothing reports a transfer whose sources all fall silent at a lost entry.
 #[test]
+#[ignore = "full tier"]
 fn a_transfer_of_lost_history_is_reported() {
     let (mut world, entries) = cluster_with_history(0);
     let (slot, body) = &entries[5];

@@ -65,6 +65,7 @@ fn visited(seed: u64) -> usize {
 /// Fails if the nodes keep a departed client's session, or if they decide a late copy of its
 /// request again in another slot.
 #[test]
+#[ignore = "full tier"]
 fn a_departed_client_is_forgotten_and_its_request_decided_once() {
     for seed in 0..count(1, 10) {
         let sessions = visited(seed);

@@ -134,6 +134,7 @@ fn newest_version() -> Executor<All> {
 /// Fails if a service computes with a number of a command without a bound, at once or when a
 /// deadline passes. Such a command would stop every member, and again at each start.
 #[test]
+#[ignore = "full tier"]
 fn no_number_in_a_command_stops_a_node() {
     let mut executor = newest_version();
     for command in commands() {
@@ -152,6 +153,7 @@ fn no_number_in_a_command_stops_a_node() {
 
 /// Fails if a service computes with a number of a query without a bound.
 #[test]
+#[ignore = "full tier"]
 fn no_number_in_a_query_stops_a_node() {
     let mut executor = newest_version();
     for command in commands() {

@@ -7,6 +7,7 @@ use crate::test_counts::count;
 /// Fails if a store made by `--init` votes although its node has voted before (planted bugs 150 and
 /// 151), or if it never votes although all members run.
 #[test]
+#[ignore = "full tier"]
 fn emptied_volumes_never_vote() {
     let seeds = Feature::Founding.seeds().take(count(8, 40));
     let findings = run_many(seeds, Some(3), |_| true);

@@ -37,6 +37,7 @@ fn has_removed(world: &World, node: NodeId) -> bool {
 /// Fails if the files of a cut wait for snapshots that only further writes would bring, also on a
 /// node that was down during the cut, or if a node asks for snapshots for ever.
 #[test]
+#[ignore = "full tier"]
 fn an_idle_cluster_gets_its_room_back() {
     let mut world = calm(1, 10_000);
     world.scenario.load.request_ticks = u64::MAX / 4;
@@ -54,6 +55,7 @@ fn an_idle_cluster_gets_its_room_back() {
 
 /// Fails if a transfer asks for entries that are cut, or if a store with a gap does not open.
 #[test]
+#[ignore = "full tier"]
 fn a_member_that_was_away_skips_what_is_cut() {
     for seed in 0..count(3, 20) {
         let (mut world, away) = (calm(seed, 20), NodeId(2));
@@ -75,6 +77,7 @@ fn a_member_that_was_away_skips_what_is_cut() {
 
 /// Runs the first seeds in which an admin cuts the history under random faults.
 #[test]
+#[ignore = "full tier"]
 fn cuts_survive_all_faults() {
     for seed in Feature::Retention.seeds().take(count(2, 40)) {
         if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {

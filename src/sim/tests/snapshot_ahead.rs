@@ -109,6 +109,7 @@ fn restore_old_log(world: &mut World, node: NodeId) {
 /// A voter's old log lacks a reconfiguration, and its only peer was down since before the backup.
 /// Fails if the snapshot advances the log of either of them, at any restart.
 #[test]
+#[ignore = "full tier"]
 fn a_voter_with_an_old_log_spreads_no_old_membership() {
     let [source, old, lagging] = MEMBERS;
     for seed in 0..count(2, 10) {
@@ -139,6 +140,7 @@ fn a_voter_with_an_old_log_spreads_no_old_membership() {
 /// A learner has no votes by which its peers could notice an old log. Fails if its snapshot makes
 /// it skip a reconfiguration, or if it does not catch up.
 #[test]
+#[ignore = "full tier"]
 fn a_learner_with_an_old_log_learns_the_missed_reconfiguration() {
     for seed in 0..count(2, 10) {
         let mut world = start(seed, scenario());
@@ -162,6 +164,7 @@ fn a_learner_with_an_old_log_learns_the_missed_reconfiguration() {
 
 /// Fails if the members decide the slots of their snapshots again, or delete a snapshot.
 #[test]
+#[ignore = "full tier"]
 fn old_logs_on_all_members_destroy_nothing() {
     let mut world = start(1, scenario());
     MEMBERS.into_iter().for_each(|node| world.cluster[node].disk.take_backup());
@@ -202,6 +205,7 @@ fn crash_before_install(world: &mut World, node: NodeId) {
 /// Fails if the node needs an operator or the snapshot's sender, also after it has dropped its own
 /// snapshots to make room.
 #[test]
+#[ignore = "full tier"]
 fn a_crash_before_the_install_of_a_snapshot_is_recovered() {
     let [source, receiver, _] = MEMBERS;
     for seed in 0..count(2, 10) {
@@ -228,6 +232,7 @@ fn a_crash_before_the_install_of_a_snapshot_is_recovered() {
 
 /// Fails if a witness does not vote again after such a crash, although the majority needs it.
 #[test]
+#[ignore = "full tier"]
 fn a_witness_recovers_from_a_crash_before_the_install_of_a_copy() {
     let [_, away, witness] = MEMBERS;
     for seed in 0..count(2, 10) {

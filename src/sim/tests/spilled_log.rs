@@ -49,6 +49,7 @@ fn extents(world: &mut World, node: NodeId) -> (Slot, Slot) {
 /// Fails if a node trims no slots beyond its newest snapshot, if it trims slots that are not
 /// durably spilled, or if a restart does not replay them.
 #[test]
+#[ignore = "full tier"]
 fn a_restart_replays_the_spilled_log() {
     for mut world in worlds() {
         for _ in 0..4 {
@@ -67,6 +68,7 @@ fn a_restart_replays_the_spilled_log() {
 
 /// Fails if a peer is sent a snapshot although the spilled log has all slots that it lacks.
 #[test]
+#[ignore = "full tier"]
 fn a_lagging_peer_catches_up_from_the_spilled_log() {
     let mut served = 0;
     for mut world in worlds_of(3).take(count(4, 10)) {
@@ -121,6 +123,7 @@ fn decide(world: &mut World, slots: u64) {
 
 /// Fails if a damaged file stops a start, or if the next start needs the peers again.
 #[test]
+#[ignore = "full tier"]
 fn peers_replace_a_damaged_spilled_file() {
     for mut world in worlds() {
         decide(&mut world, 100);
@@ -142,6 +145,7 @@ fn peers_replace_a_damaged_spilled_file() {
 /// Fails if a member with a damaged file waits for a due snapshot, which needs the vote of the
 /// member that waits for that snapshot.
 #[test]
+#[ignore = "full tier"]
 fn a_damaged_spilled_file_does_not_stall_a_bare_majority() {
     const SOURCE: NodeId = NodeId(0);
     for mut world in worlds() {
@@ -189,6 +193,7 @@ fn assert_progress_after(damage: impl Fn(World) -> Option<World>) {
 /// Fails if a member ignores its spilled files after a damaged one. The only other member that
 /// runs has the damaged slots, but not all later ones.
 #[test]
+#[ignore = "full tier"]
 fn a_repair_continues_with_the_files_after_the_gap() {
     const DAMAGED: NodeId = NodeId(0);
     assert_progress_after(|mut world| {
@@ -212,6 +217,7 @@ fn a_repair_continues_with_the_files_after_the_gap() {
 /// Fails if a member with a gap does not serve the files before it, so that two members with
 /// different gaps wait for each other.
 #[test]
+#[ignore = "full tier"]
 fn members_with_different_gaps_repair_each_other() {
     const EARLY: NodeId = NodeId(0);
     const LATE: NodeId = NodeId(1);
@@ -234,6 +240,7 @@ fn members_with_different_gaps_repair_each_other() {
 
 /// Fails if a member without peers needs its only snapshot, although it has spilled all slots.
 #[test]
+#[ignore = "full tier"]
 fn the_spilled_log_replaces_a_damaged_only_snapshot() {
     const ONLY: NodeId = NodeId(0);
     let mut repaired = 0;

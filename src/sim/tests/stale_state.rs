@@ -102,6 +102,7 @@ fn check_room_comes_first(world: &mut World, node: NodeId, first: Slot) {
 
 /// Fails if a member keeps cut entries while it fetches, after a whole or a partial turnover.
 #[test]
+#[ignore = "full tier"]
 fn a_returning_member_drops_what_is_cut_before_it_fetches() {
     for seed in 0..count(2, 10) {
         for distance in [30, -10] {
@@ -122,6 +123,7 @@ fn a_returning_member_drops_what_is_cut_before_it_fetches() {
 /// Fails if a kill or a power cut during the drop leaves a store that does not start, that has
 /// lost a vote, or that misleads the audit or a backup. The source is lost as well.
 #[test]
+#[ignore = "full tier"]
 fn a_drop_survives_a_crash_at_any_point() {
     for seed in 0..count(1, 6) {
         for operations in 0..OPERATIONS {
@@ -141,6 +143,7 @@ fn a_drop_survives_a_crash_at_any_point() {
 /// Fails if a replica drops its state although a witness' log continues only that state. The
 /// cluster would not survive the loss of the source.
 #[test]
+#[ignore = "full tier"]
 fn a_state_that_a_witness_relies_on_stays() {
     for seed in 0..count(2, 10) {
         let mut world = begun(seed, Some(u64::MAX));
@@ -156,6 +159,7 @@ fn a_state_that_a_witness_relies_on_stays() {
 
 /// Fails if a replica keeps its state although the witness has a copy of a newer one.
 #[test]
+#[ignore = "full tier"]
 fn a_copy_at_the_witness_frees_a_replica() {
     let mut world = begun(1, Some(30));
     let first = cut_without(&mut world, AWAY, 30);
@@ -169,6 +173,7 @@ fn a_copy_at_the_witness_frees_a_replica() {
 /// Fails if the only source is trusted while there is room for both histories, or if a full disk
 /// must wait for the member that is down.
 #[test]
+#[ignore = "full tier"]
 fn without_a_majority_of_others_only_a_full_disk_drops() {
     for is_short in [false, true] {
         let mut world = begun(2, None);
@@ -206,6 +211,7 @@ fn with_outdated_copy(seed: u64) -> (World, Slot) {
 
 /// Fails if a witness that has skipped beyond its copy keeps that history beside the next copy's.
 #[test]
+#[ignore = "full tier"]
 fn a_witness_drops_a_copy_that_its_log_has_left_behind() {
     for seed in 0..count(1, 4) {
         let (mut world, first) = with_outdated_copy(seed);
@@ -223,6 +229,7 @@ fn a_witness_drops_a_copy_that_its_log_has_left_behind() {
 
 /// Fails if a witness with a full disk needs room for two copies when it returns to one replica.
 #[test]
+#[ignore = "full tier"]
 fn a_returning_witness_drops_its_copy() {
     for seed in 0..count(1, 4) {
         let (mut world, first) = with_outdated_copy(seed);
@@ -235,6 +242,7 @@ fn a_returning_witness_drops_its_copy() {
 
 /// Fails if a witness drops the copy that its log continues, the only one besides the source's.
 #[test]
+#[ignore = "full tier"]
 fn a_copy_that_the_log_continues_stays() {
     let mut world = begun(4, Some(60));
     stop(&mut world, AWAY);

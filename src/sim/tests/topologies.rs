@@ -174,6 +174,7 @@ fn demand(name: &str, graph: Graph, first: u16) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_graph_of_five_that_can_live_lives() {
     let step = if is_soak() { 1 } else { count(811, 32) };
     let mut live = 0;
@@ -189,6 +190,7 @@ fn every_graph_of_five_that_can_live_lives() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_directed_graph_of_three_that_can_live_lives() {
     for links in (0..64_u64).rev().step_by(count(13, 1)) {
         let ends = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
@@ -202,6 +204,7 @@ fn every_directed_graph_of_three_that_can_live_lives() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_three_partial_partitions_of_omni_paxos() {
     let link = |pairs: &[(u16, u16)]| {
         let links = pairs.iter().map(|(a, b)| 1 << (a * 5 + b) | 1 << (b * 5 + a)).sum();
@@ -218,6 +221,7 @@ fn the_three_partial_partitions_of_omni_paxos() {
 
 /// Tests links that fail in one direction only, like a switch in Cloudflare's outage of 2020-11-02.
 #[test]
+#[ignore = "full tier"]
 fn a_link_that_fails_one_way() {
     let whole = Graph::undirected(3, 0b111).links;
     let links = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
@@ -273,6 +277,7 @@ fn renamings(count: u16) -> Vec<Vec<u16>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_directed_graph_of_five_that_can_live_lives() {
     let classes = directed_classes_of_five();
     assert_eq!(classes.len(), 9608);
@@ -287,6 +292,7 @@ fn every_directed_graph_of_five_that_can_live_lives() {
 
 /// With message loss and restarts there are no time limits, but commands must still be decided.
 #[test]
+#[ignore = "full tier"]
 fn graphs_with_loss_and_restarts_still_live() {
     let step = if is_soak() { 8 } else { count(1024, 256) };
     for pairs in (0..1024).step_by(step).map(|pairs| pairs | 0b1111) {
@@ -305,6 +311,7 @@ fn graphs_with_loss_and_restarts_still_live() {
 
 /// A node that returns after a hundred election timeouts must not disturb the working cluster.
 #[test]
+#[ignore = "full tier"]
 fn a_node_that_was_away_disturbs_nobody() {
     for away in 0..count(1, 5) {
         let whole = Graph::undirected(5, 0b11_1111_1111);

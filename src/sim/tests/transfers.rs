@@ -118,6 +118,7 @@ impl TransferRun {
 /// Fails if a restarted node discards entries that had already arrived, or uses only some of them.
 /// Only entries that crashes destroyed may be transferred twice.
 #[test]
+#[ignore = "full tier"]
 fn what_came_before_a_crash_is_not_asked_for_again() {
     let (mut crashes, mut regained) = (0, 0);
     let seeds = count(4, 20);
@@ -139,6 +140,7 @@ fn what_came_before_a_crash_is_not_asked_for_again() {
 /// transfer uses the damaged entries again, or if they stay in the archive because they were
 /// recovered after a restart.
 #[test]
+#[ignore = "full tier"]
 fn what_came_to_nothing_is_asked_for_again() {
     let (mut useless, mut regained) = (0, 0);
     let seeds = count(4, 20);

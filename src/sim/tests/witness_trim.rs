@@ -86,6 +86,7 @@ fn check_recovery(mut world: World) {
 /// Fails if the witness trims slots that only one replica holds, takes no copy of a snapshot, or
 /// does not pass that copy on.
 #[test]
+#[ignore = "full tier"]
 fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
     for seed in 0..count(2, 10) {
         let world = with_absent_replica(seed, LOG_SLOTS);
@@ -99,6 +100,7 @@ fn a_copy_takes_the_place_of_the_log_and_outlives_the_last_replica() {
 
 /// Fails if the witness trims any slot that only one replica holds.
 #[test]
+#[ignore = "full tier"]
 fn where_there_is_room_the_log_is_kept() {
     for seed in 0..count(2, 10) {
         let world = with_absent_replica(seed, u64::MAX);
@@ -111,6 +113,7 @@ fn where_there_is_room_the_log_is_kept() {
 
 /// Fails if the witness applies commands, takes snapshots, or never trims what both replicas hold.
 #[test]
+#[ignore = "full tier"]
 fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
     for seed in 0..count(2, 10) {
         let mut world = healthy(seed);
@@ -128,6 +131,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
 
 /// Fails if the witness fetches slots without need, or waits for slots that its peers have trimmed.
 #[test]
+#[ignore = "full tier"]
 fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
     let mut checked = 0;
     for seed in 0..10 {

@@ -185,6 +185,7 @@ mod tests {
 
     /// Fails if an invariant of writes breaks, or if the workload never puts one to the test.
     #[test]
+    #[ignore = "full tier"]
     fn appends_under_faults_meet_every_condition() {
         let mut missing = BTreeSet::from(["event", "retry", "late", "not last", "not held"]);
         let scenarios = (0..200).map(|seed| (seed, Scenario::draw(seed, None)));
@@ -203,6 +204,7 @@ mod tests {
     /// Fails if a reader is told too much or too little. Most drawn scenarios decide too few slots
     /// for a cut between two writes, so this one has only crashes and retention.
     #[test]
+    #[ignore = "full tier"]
     fn readers_are_told_exactly_what_they_have_missed() {
         let mut missing = BTreeSet::from([
             "gone",

@@ -242,6 +242,7 @@ mod tests {
 
     /// Fails if a change of the simulation makes one of its situations unreachable.
     #[test]
+    #[ignore = "full tier"]
     fn twins_meet_in_all_situations() {
         let mut seen = BTreeSet::new();
         for seed in 0..count(24, 48) {

@@ -271,6 +271,7 @@ mod tests {
 
     /// Fails if a write, a read, a keep-alive or a subscription needs a link to the leader.
     #[test]
+    #[ignore = "full tier"]
     fn parties_that_never_reach_the_leader_work_through_followers() {
         for seed in 0..count(1, 10) {
             let mut scenario = Scenario::calm(3, 64);
@@ -297,6 +298,7 @@ mod tests {
 
     /// Fails if clients wait for the silence timeout, 2.5 election timeouts, before they move.
     #[test]
+    #[ignore = "full tier"]
     fn clients_follow_an_election_after_the_leader_falls_silent() {
         for seed in 0..count(3, 30) {
             let mut scenario = Scenario::calm(3, 64);
@@ -322,6 +324,7 @@ mod tests {
 
     /// Fails if a client that only subscribes stays with a leader that is cut off.
     #[test]
+    #[ignore = "full tier"]
     fn a_subscriber_leaves_an_isolated_leader() {
         let mut scenario = Scenario::calm(3, 64);
         scenario.load.clients = 2;

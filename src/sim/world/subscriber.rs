@@ -104,6 +104,7 @@ mod tests {
 
     /// Fails if a node passes off a failed read as an empty page, so that subscribers skip entries.
     #[test]
+    #[ignore = "full tier"]
     fn a_stream_does_not_pass_a_damaged_entry() {
         let mut scenario = Scenario::calm(1, 64);
         scenario.snapshot_slots = 20;

@@ -5,6 +5,7 @@
 //! same version, or if the API has lost a route or a field.
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
@@ -32,19 +33,32 @@ pub(super) fn tests() -> Vec<Trial> {
     }
     for release in released::since("0.6.0") {
         let name = format!("api::released::the_python_programs_of_{}_run", release.label());
-        tests.push(test_if(&name, &[Need::Program(PYTHON)], move || python_programs(release)));
+        tests
+            .push(test_if(&name, &[Need::Program(PYTHON)], move || python_programs(release, None)));
+    }
+    for release in released::since("0.8.0") {
+        let name = format!("api::released::the_python_client_of_{}_works", release.label());
+        let run = move || python_programs(release, Some(release.fixture("python/client")));
+        tests.push(test_if(&name, &[Need::Program(PYTHON)], run));
     }
     tests
 }
 
 /// Fails if the client loses a name, an argument, a field or an error that these programs use.
-async fn python_programs(release: &Release) -> Result<(), Failed> {
+/// With the path of a released client, fails if the gateway no longer serves that client.
+async fn python_programs(
+    release: &Release,
+    released_client: Option<PathBuf>,
+) -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     let client = Installed::in_folder_of(&cluster)?;
     let program = |name: &str, arguments: &[&str]| {
-        let mut python = client.python("");
+        let mut python = client.python("-B");
+        if let Some(path) = &released_client {
+            python.env("PYTHONPATH", path);
+        }
         python.arg(release.fixture("python").join(name)).args(arguments);
         python.arg(format!("http://{}", http.address));
         python

@@ -15,22 +15,15 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::support::final_checks::{more, prove};
 use crate::support::history::{self, ChatWriter, PACE};
-use crate::support::need::Need;
-use crate::support::{Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
+use crate::support::{Run, TIMEOUT, TestCluster, only, options, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("consensus::divergence::one_of_three_ends_and_comes_back", || some(3, &[2])),
-        test_if(
-            "consensus::divergence::two_of_five_that_differ_from_each_other_end",
-            &[Need::FullCounts],
-            || some(5, &[3, 4]),
-        ),
-        test_if(
-            "consensus::divergence::a_leader_and_a_follower_of_five_end",
-            &[Need::FullCounts],
-            || some(5, &[0, 4]),
-        ),
+        test("consensus::divergence::two_of_five_that_differ_from_each_other_end", || {
+            some(5, &[3, 4])
+        }),
+        test("consensus::divergence::a_leader_and_a_follower_of_five_end", || some(5, &[0, 4])),
         test("consensus::divergence::where_all_differ_all_end", all_differ),
         test("consensus::divergence::a_wrong_snapshot_ends_it_again", wrong_snapshot),
         test("consensus::divergence::a_transfer_that_keeps_failing_is_reported", failing_transfer),

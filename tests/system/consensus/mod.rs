@@ -5,6 +5,7 @@ mod failover_pause;
 mod handovers;
 mod kills_in_turn;
 mod random_kills;
+mod seeds;
 mod skipped_slots;
 mod views;
 mod witness;
@@ -18,6 +19,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         handovers::tests(),
         kills_in_turn::tests(),
         random_kills::tests(),
+        seeds::tests(),
         skipped_slots::tests(),
         views::tests(),
         witness::tests(),

@@ -19,7 +19,12 @@ use libtest_mimic::{Failed, Trial};
 use crate::support::{TIMEOUT, TestCluster, final_checks, scale, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![test("consensus::random_kills::nothing_acknowledged_is_lost", kills)]
+    vec![
+        test("consensus::random_kills::nothing_acknowledged_is_lost", || kills(&[])),
+        test("consensus::random_kills::nothing_acknowledged_is_lost_with_commits_in_sled", || {
+            kills(&["--commit=sled"])
+        }),
+    ]
 }
 
 #[derive(Debug, Default)]
@@ -29,9 +34,9 @@ struct Hits {
     majority: u32,
 }
 
-async fn kills() -> Result<(), Failed> {
+async fn kills(flags: &[&str]) -> Result<(), Failed> {
     let mut rng = Rng::with_seed(scale::seed());
-    let mut cluster = TestCluster::running(5, &[]).await?;
+    let mut cluster = TestCluster::running(5, flags).await?;
     let storm = Storm::start(cluster.cluster(), 4);
     let mut hits = Hits::default();
     while hits.kills < scale::kills() {

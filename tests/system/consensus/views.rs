@@ -12,13 +12,12 @@
 use indelible::apps::demo::views::{Loopback, Options, Step, play};
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{PROGRAM, Run, data, entries, exit, indelible, need, scale, test, test_if};
+use crate::support::{PROGRAM, Run, data, entries, exit, indelible, scale, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let step = |step: Step| {
         let name = step.name().replace('-', "_");
-        let needs = need::variant(step != Step::Loss && step != Step::AtOnce);
-        test_if(&format!("consensus::views::{name}"), needs, move || played(step, 2))
+        test(&format!("consensus::views::{name}"), move || played(step, 2))
     };
     let about = [
         test("consensus::views::with_f_of_1", || played(Step::InARow, 1)),

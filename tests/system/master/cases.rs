@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{entries, master, need};
+use crate::support::{entries, master};
 
 /// A timeout that only a hanging case reaches.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -14,8 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum number of cases. A smaller number means that the folder was not found.
 const CASES_MIN: usize = 45;
 
-/// Returns one test for each case, and one that counts the cases. The quick level runs every
-/// fourth case.
+/// Returns one test for each case, and one that counts the cases.
 pub(crate) fn tests() -> Vec<Trial> {
     let cases = cases();
     let count = cases.len();
@@ -23,11 +22,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         assert!(count >= CASES_MIN, "only {count} cases");
         Ok(())
     });
-    let each = cases.into_iter().enumerate().map(|(at, path)| {
+    let each = cases.into_iter().map(|path| {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        need::test(&format!("master::cases::{name}"), need::variant(at % 4 == 0), move || {
-            check(&path)
-        })
+        Trial::test(format!("master::cases::{name}"), move || check(&path))
     });
     std::iter::once(counted).chain(each).collect()
 }

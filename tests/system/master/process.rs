@@ -65,7 +65,7 @@ pub(super) fn started(data: &Path, servers: usize, clients: usize) -> Result<Mas
 fn large_room() -> Result<(), Failed> {
     const LONGER: Duration = Duration::from_secs(120);
     let data = data()?;
-    let servers = scale::load(7, scale::count(15, 51));
+    let servers = scale::count(7, 51);
     let script = format!("start {servers} 25\nsendMessage 24 hello\nallClear\nprintChatLog 0\n");
     let finished = Master::start(data.path())?.finish(script.as_bytes(), LONGER)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 24: hello\n");

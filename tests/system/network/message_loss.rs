@@ -17,12 +17,12 @@ use indelible::tools::local::LocalCluster;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{Run, TIMEOUT, TestCluster, final_checks, need, scale, test_if};
+use crate::support::{Run, TIMEOUT, TestCluster, final_checks, scale, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let case = |nodes: u16, share: f64| {
         let name = format!("network::message_loss::of_{share}_among_{nodes}_nodes");
-        test_if(&name, need::variant(nodes == 3), move || play(nodes, share))
+        test(&name, move || play(nodes, share))
     };
     vec![case(3, 0.05), case(3, 0.3), case(5, 0.3)]
 }

@@ -14,6 +14,7 @@ pub(super) fn tests() -> Vec<Trial> {
     let make = &[Need::Program("make")];
     vec![
         need::test("operations::make_test::a_good_run_ends_with_its_sums", make, good),
+        need::test("operations::make_test::the_quick_tier_needs_no_release_build", make, quick),
         need::test("operations::make_test::each_failure_has_its_command", make, failures),
         need::test("operations::make_test::a_failure_without_a_summary_counts", make, no_summary),
     ]
@@ -24,6 +25,7 @@ const FAILED: i32 = 2;
 
 /// The shell commands that stand in for the parts of `make test`.
 struct Parts {
+    release: &'static str,
     build: &'static str,
     unit: &'static str,
     integration: &'static str,
@@ -32,6 +34,7 @@ struct Parts {
 }
 
 const GOOD: Parts = Parts {
+    release: "true",
     build: "true",
     unit: "true",
     integration: "true",
@@ -40,7 +43,11 @@ const GOOD: Parts = Parts {
 };
 
 fn make_test(parts: &Parts) -> Result<Output, Failed> {
-    let Parts { build, unit, integration, doc, seeds } = parts;
+    make_tier(parts, "COUNTS=full")
+}
+
+fn make_tier(parts: &Parts, counts: &str) -> Result<Output, Failed> {
+    let Parts { release, build, unit, integration, doc, seeds } = parts;
     let (project, folder) = (Path::new(env!("CARGO_MANIFEST_DIR")), data()?);
     let root = folder.path();
     for name in ["Makefile", "Cargo.toml", "tests"] {
@@ -48,7 +55,7 @@ fn make_test(parts: &Parts) -> Result<Output, Failed> {
     }
     symlink(project.join("tests/fixtures/runners"), root.join("runners"))?;
     let cargo = format!(
-        "case \"$*\" in *--no-run*) {build};; *--lib*) {unit};; \
+        "case \"$*\" in *--release*) {release};; *--no-run*) {build};; *--lib*) {unit};; \
          *--examples*) {integration};; *--doc*) {doc};; esac"
     );
     fs::create_dir_all(root.join("target/release"))?;
@@ -56,8 +63,8 @@ fn make_test(parts: &Parts) -> Result<Output, Failed> {
         fs::write(root.join(name), format!("#!/bin/sh\n{script}\n"))?;
         fs::set_permissions(root.join(name), fs::Permissions::from_mode(0o755))?;
     }
-    let mut make = command("make", "--no-print-directory test CARGO=./cargo COUNTS=quick");
-    for variable in ["MAKEFLAGS", "CARGO_TARGET_DIR", "CARGO_BUILD_TARGET_DIR"] {
+    let mut make = command("make", &format!("--no-print-directory test CARGO=./cargo {counts}"));
+    for variable in ["MAKEFLAGS", "COUNTS", "CARGO_TARGET_DIR", "CARGO_BUILD_TARGET_DIR"] {
         make.env_remove(variable);
     }
     make.current_dir(root).run()
@@ -81,10 +88,21 @@ fn good() -> Result<(), Failed> {
     let unit = "echo 'running 200 tests'; seq -f 'test number_%g ... ok' 200
         echo 'test result: ok. 200 passed; 0 failed; 0 ignored; 0 measured; 9 filtered out'";
     let out = make_test(&Parts { unit, ..GOOD })?.success()?;
-    let progress = ["  20 of 200\n  40 of 200\n", "1000 runs", "9 simulator tests need"];
+    let progress = ["  20 of 200\n  40 of 200\n", "1000 runs", "9 with #[ignore]"];
     check(&out, &progress, "212 passed, 0 failed, 9 skipped");
     assert!(!out.contains("number_") && !out.contains("FAILED"), "{out}");
     Ok(())
+}
+
+/// Fails if the quick tier builds or runs the release binary, or does not say how to run the rest.
+fn quick() -> Result<(), Failed> {
+    let unit = "echo 'test result: ok. 8 passed; 0 failed; 9 ignored; 0 measured; 0 filtered out'";
+    let parts = Parts { release: "exit 1", seeds: "exit 1", unit, ..GOOD };
+    let out = make_tier(&parts, "")?.success()?;
+    let end = "\n20 passed, 0 failed, 9 skipped\n\
+               This was the quick tier. To run all tests: make test COUNTS=full\n";
+    assert!(out.ends_with(end), "{out}");
+    make_tier(&Parts { integration: "exit 101", ..parts }, "")?.fails(FAILED, "").map(drop)
 }
 
 /// Fails if a failure stops the later parts, or if the summaries within nextest's messages count.
@@ -92,7 +110,7 @@ fn failures() -> Result<(), Failed> {
     let expected = [
         "FAILED: tests::fails\n",
         "    3 passed, 0 failed is wrong\n",
-        "make test-again ARGS='--lib -- --exact tests::fails' COUNTS=quick\n",
+        "make test-again ARGS='--lib -- --exact tests::fails --include-ignored' COUNTS=full\n",
         "FAILED: membership::given_id::an_emptied_founder\n    not within 60s: the node ends\n",
         "ARGS='--test system -- --exact membership::given_id::an_emptied_founder'",
         "skipped tests:\n   1 needs an older release",

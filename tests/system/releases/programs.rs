@@ -48,6 +48,7 @@ pub(crate) fn tests() -> Vec<Trial> {
                 async |it, key, old, new| Ok(write(it, key, old, new).await?),
             )
         }),
+        test("releases::programs::the_bank_example_of_0_8_survives_a_restart", bank),
     ]
 }
 
@@ -93,6 +94,33 @@ pub(super) mod kv_0_4;
 #[path = "../../released/0.8.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 mod kv_0_8;
+
+#[rustfmt::skip]
+#[path = "../../released/0.8.0/api/bank.rs"]
+#[allow(unused, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod bank_0_8;
+
+/// Fails if the example's node no longer starts, or loses a deposit at a restart.
+async fn bank() -> Result<(), Failed> {
+    use bank_0_8::{Command, Query, Reply, call, read, run_node};
+    let (data, ports) = (data()?, Ports::reserve(1)?);
+    let cluster = Cluster::from_addresses("bank", &[format!("127.0.0.1:{}", ports.port(0))])?;
+    let file = data.path().join("bank.toml");
+    cluster.write(&file)?;
+    let store = data.path().join("store");
+    for balance in [5, 10] {
+        let deposit = async {
+            let client = Client::connect(&cluster);
+            let command = Command::Deposit { account: "ann".into(), amount: 5 };
+            call(&client, command).await.expect("a reply");
+            let reply = read(&client, Query::Balance { account: "ann".into() }).await;
+            assert_eq!(reply.expect("a reply"), Reply::Balance(balance));
+        };
+        let node = run_node(&file, &store, NodeId(0), |_, _| (), deposit);
+        tokio::time::timeout(TIMEOUT, node).await??;
+    }
+    Ok(())
+}
 
 /// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.

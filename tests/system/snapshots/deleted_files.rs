@@ -10,16 +10,14 @@ use libtest_mimic::{Failed, Trial};
 
 use super::damaged_history::{MEMBERS, segments, with_old_history};
 use crate::support::history::{self, ChatWriter};
-use crate::support::need::Need;
-use crate::support::{Output, Run, TIMEOUT, TestCluster, exit, options, test, test_if, until};
+use crate::support::{Output, Run, TIMEOUT, TestCluster, exit, options, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let slow = &[Need::FullCounts];
     vec![
         test("snapshots::deleted_files::a_backup_saves_a_stalled_cluster", stalled),
         test("snapshots::deleted_files::readers_skip_only_what_all_have_lost", unequal_holes),
-        test_if("snapshots::deleted_files::a_long_hole_of_one_is_not_skipped", slow, long_hole),
-        test_if("snapshots::deleted_files::the_scrub_replaces_snapshots", slow, snapshots),
+        test("snapshots::deleted_files::a_long_hole_of_one_is_not_skipped", long_hole),
+        test("snapshots::deleted_files::the_scrub_replaces_snapshots", snapshots),
     ]
 }
 

@@ -25,6 +25,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test_if("storage::slow_disks::a_leader_with_a_slow_disk_hands_over", gcc, slow_leader),
         test_if("storage::slow_disks::slow_disks_elect_a_leader", gcc, election),
+        test_if("storage::slow_disks::a_vote_waits_for_its_fsync", gcc, hanging_followers),
     ]
 }
 
@@ -39,12 +40,13 @@ struct Faulty {
 
 impl Faulty {
     /// Starts the nodes, and makes node 0 the leader.
-    async fn start(election: Duration) -> Result<Faulty, Failed> {
+    async fn start(election: Duration, flags: &[&str]) -> Result<Faulty, Failed> {
         let faults = data()?;
         let enter = preloading(&faults)?;
         let mut cluster =
             TestCluster::wrapped(options(3), enter, |cluster| Cluster { election, ..cluster })?;
         cluster.expect_faults();
+        cluster.set_flags(flags);
         cluster.up_led_by_first().await?;
         let client = Client::connect(cluster.cluster());
         let faulty = Faulty { cluster, client, faults };
@@ -66,7 +68,7 @@ impl Faulty {
 /// Fails if the event loop waits for a commit, or if the leader's vote counts before it is durable.
 async fn hanging_leader() -> Result<(), Failed> {
     // This long timeout rules out elections and handovers, and a hanging node is not declared dead.
-    let mut faulty = Faulty::start(Duration::from_secs(20)).await?;
+    let mut faulty = Faulty::start(Duration::from_secs(20), &[]).await?;
     // Promises and new peers are barriers, and a node would wait for their commits.
     until("the leader knows both followers", async || {
         Ok(faulty.cluster.status(LEADER).await.is_some_and(|status| status.stores.len() >= 2))
@@ -84,9 +86,24 @@ async fn hanging_leader() -> Result<(), Failed> {
     faulty.write(TIMEOUT).await
 }
 
+/// Fails if a follower votes without an fsync, in either commit mode.
+async fn hanging_followers() -> Result<(), Failed> {
+    for mode in ["--commit=tail", "--commit=sled"] {
+        let faulty = Faulty::start(Duration::from_secs(5), &[mode]).await?;
+        faulty.inject(NodeId(1), "hang")?;
+        faulty.inject(NodeId(2), "hang")?;
+        assert!(faulty.write(Duration::from_secs(1)).await.is_err(), "only one disk has it");
+        for file in ["1-hang", "2-hang"] {
+            fs::remove_file(faulty.faults.path().join(file))?;
+        }
+        faulty.write(TIMEOUT).await?;
+    }
+    Ok(())
+}
+
 /// Fails if a leader stays although its commits end long after their decisions.
 async fn slow_leader() -> Result<(), Failed> {
-    let mut faulty = Faulty::start(Duration::from_secs(1)).await?;
+    let mut faulty = Faulty::start(Duration::from_secs(1), &[]).await?;
     faulty.inject(LEADER, "slow")?;
     until("another node leads", async || {
         faulty.write(TIMEOUT).await?;
@@ -98,7 +115,7 @@ async fn slow_leader() -> Result<(), Failed> {
 
 /// Fails if a campaign ends before the four syncs of its two promises, which take 600 ms here.
 async fn election() -> Result<(), Failed> {
-    let mut faulty = Faulty::start(Duration::from_millis(400)).await?;
+    let mut faulty = Faulty::start(Duration::from_millis(400), &[]).await?;
     for node in (0..3).map(NodeId) {
         faulty.inject(node, "slow")?;
     }

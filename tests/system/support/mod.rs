@@ -28,10 +28,10 @@ pub(crate) mod records;
 pub(crate) mod released;
 pub(crate) mod scale;
 pub(crate) mod simulated_page;
-pub(crate) mod slow;
 pub(crate) mod small_disk;
 pub(crate) mod strace;
 pub(crate) mod throttle;
+pub(crate) mod tier;
 pub(crate) mod voters;
 
 use std::fs;

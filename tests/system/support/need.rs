@@ -1,4 +1,4 @@
-//! Requirements of tests: tools, privileges, an optimized build, or the full counts.
+//! Requirements of tests: tools, privileges, or an optimized build.
 //!
 //! A test with an unmet requirement is skipped, and the run ends with a summary of the reasons.
 //! With `INDELIBLE_TESTS=all` the test fails instead. CI sets this variable, because nobody would
@@ -14,7 +14,7 @@ use libtest_mimic::{Failed, Trial};
 use super::control_groups::ControlGroups;
 use super::home::Home;
 use super::released::{self, Release};
-use super::{Run, command, scale, slow};
+use super::{Run, command, scale};
 
 /// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
 /// lets a test page inspect the page under test.
@@ -62,9 +62,7 @@ pub(crate) enum Need {
     Compose,
     /// The control plane of Kubernetes, and kubectl, in [`KUBERNETES`].
     Kubernetes,
-    /// The full counts. The quick level skips this test, and runs other variants of its scenario.
-    FullCounts,
-    /// An optimized build of the binary under test, which `make test` provides.
+    /// An optimized build of the binary under test, which the full tier provides.
     OptimizedBuild,
 }
 
@@ -93,7 +91,6 @@ impl Need {
                     .iter()
                     .all(|program| Path::new(KUBERNETES).join(program).is_file())
             }
-            Need::FullCounts => scale::is_full(),
             Need::OptimizedBuild => scale::is_optimized(),
         }
     }
@@ -117,8 +114,7 @@ impl Need {
             Need::Browser => ("a chromium that starts", INSTALL),
             Need::Compose => ("Docker Compose 2", INSTALL),
             Need::Kubernetes => ("Kubernetes", "install micromamba, and run `.ci/deps` as root"),
-            Need::FullCounts => ("the full counts", "run `make test COUNTS=full`"),
-            Need::OptimizedBuild => ("an optimized build", "run `make test`"),
+            Need::OptimizedBuild => ("an optimized build", "run `make test COUNTS=full`"),
         };
         format!("{what} ({remedy})")
     }
@@ -127,7 +123,7 @@ impl Need {
     /// history cannot build the released programs, and a container may refuse others within it,
     /// or have read-only control groups.
     fn is_optional(self) -> bool {
-        matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups | Need::FullCounts)
+        matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups)
     }
 }
 
@@ -164,11 +160,6 @@ pub(crate) fn page(address: &str) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Returns the requirements of one variant of a scenario. The quick level runs only a sample.
-pub(crate) fn variant(is_in_sample: bool) -> &'static [Need] {
-    if is_in_sample { &[] } else { &[Need::FullCounts] }
-}
-
 /// The requirements of each test, by its name. The runner checks them, and not the process of the
 /// test, because a check such as the start of Chromium is too slow to repeat.
 static NEEDS: Mutex<BTreeMap<String, Vec<Need>>> = Mutex::new(BTreeMap::new());
@@ -186,12 +177,15 @@ pub(crate) fn test(
     Trial::test(name, runner)
 }
 
+/// Returns the requirements of the test with this name.
+pub(super) fn of(name: &str) -> Vec<Need> {
+    NEEDS.lock().expect("no holder panics").get(name).cloned().unwrap_or_default()
+}
+
 /// Returns the reason why the test with this name is skipped, and counts it for the summary.
 pub(super) fn skip(name: &str) -> Result<Option<String>, Failed> {
-    let own = NEEDS.lock().expect("no holder panics").remove(name).unwrap_or_default();
-    let needs = [variant(!slow::is_slow(name)), &own].concat();
     let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
-    let Some(need) = reason_to_skip(&needs, all)? else { return Ok(None) };
+    let Some(need) = reason_to_skip(&of(name), all)? else { return Ok(None) };
     SKIPPED.lock().expect("no holder panics").push(need);
     Ok(Some(format!("needs {}", need.description())))
 }

@@ -1,7 +1,6 @@
 //! The amount of work and the seed of the tests. There are three levels:
 //!
-//! - quick, the default of `make test`: every kind of test, with few repetitions, a sample of
-//!   each table of variants (`need::variant`), and without the slow tests (`slow`);
+//! - quick, the default: few repetitions, and a load that an unoptimized binary can handle;
 //! - full, with `INDELIBLE_COUNTS=full`: the counts of the continuous integration;
 //! - soak, with `INDELIBLE_SOAK=1`: at least the full counts, and a new seed.
 //!
@@ -20,12 +19,6 @@ use super::program::PROGRAM_VARIABLE;
 /// Returns `quick` by default, and `full` at the levels full and soak.
 pub(crate) fn count<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
-}
-
-/// Returns `reduced` in a quick run of an unoptimized binary, as with `cargo test`, and otherwise
-/// `normal`. Such a binary needs several times more CPU time for the same load.
-pub(crate) fn load<T>(reduced: T, normal: T) -> T {
-    if is_optimized() || is_full() { normal } else { reduced }
 }
 
 /// Returns whether the binary under test is optimized.

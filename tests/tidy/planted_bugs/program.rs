@@ -70,7 +70,7 @@ impl Program {
         let output = Command::new("timeout")
             .args(["--foreground", TEST_TIMEOUT])
             .arg(&self.0)
-            .args([path, "--exact", "--nocapture"])
+            .args([path, "--exact", "--include-ignored", "--nocapture"])
             .env("SABOTAGE_BUG", bug.to_string())
             .output()
             .expect("the program starts");

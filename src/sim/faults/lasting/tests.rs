@@ -70,6 +70,7 @@ fn observe(world: &mut World, ticks: u64) -> Observed {
 /// Fails if a campaign ends before its promises can be durable, or if a leader steps down for slow
 /// commits although all disks are equally slow.
 #[test]
+#[ignore = "full tier"]
 fn equally_slow_disks_elect_a_leader_that_stays() {
     for seed in seeds() {
         for sync in [70, 250, 500] {
@@ -91,6 +92,7 @@ fn equally_slow_disks_elect_a_leader_that_stays() {
 
 /// Fails if each leader falls silent during its first commit.
 #[test]
+#[ignore = "full tier"]
 fn commits_that_always_take_seconds_are_decided() {
     // In some seeds, a commit ends before its leader is missed.
     for seed in Feature::LateCommits.seeds().take(3) {
@@ -103,6 +105,7 @@ fn commits_that_always_take_seconds_are_decided() {
 /// Fails if a node with a slow disk keeps the fast majority from electing, or disrupts it again and
 /// again.
 #[test]
+#[ignore = "full tier"]
 fn a_slow_successor_delays_the_fast_majority_only_once() {
     for seed in seeds() {
         for sync in [150, 1000, 4000] {
@@ -122,6 +125,7 @@ fn a_slow_successor_delays_the_fast_majority_only_once() {
 /// Nodes 1 and 3 each reach a quorum: node 2, and one node with a slow disk. Fails if node 2 lets
 /// them outbid each other for ever.
 #[test]
+#[ignore = "full tier"]
 fn candidates_with_slow_quorums_back_off() {
     for seed in seeds() {
         let mut world = cluster(seed, &[500, 0, 0, 0, 500]);
@@ -134,6 +138,7 @@ fn candidates_with_slow_quorums_back_off() {
 /// Fails if a slow leader hands over to an unsuitable node. Such a node is slow too, has no quorum,
 /// or needs the slow disk for its quorum.
 #[test]
+#[ignore = "full tier"]
 fn a_slow_leader_hands_over_only_to_a_better_one() {
     type Case = (&'static [u64], &'static [(u16, u16)], &'static [u16]);
     let cases: [Case; 6] = [

@@ -8,6 +8,7 @@ use crate::paxos::{CatchUpAsk, Envelope, Message, NodeId};
 /// Fails if the old leader learns that decision and announces it as its own watermark. Node 1 would
 /// then treat the request as decided.
 #[test]
+#[ignore = "full tier"]
 fn a_late_catch_up_does_not_raise_the_watermark() {
     let mut cluster = Cluster::new(5, 0);
     let slot = cluster.replica(0).decided();
@@ -24,6 +25,7 @@ fn a_late_catch_up_does_not_raise_the_watermark() {
 /// Fails if a leader keeps its queue over a new campaign, although another leader has decided a
 /// request of that queue meanwhile.
 #[test]
+#[ignore = "full tier"]
 fn a_leader_that_fills_holes_does_not_repeat_a_request() {
     let mut cluster = Cluster::new(3, 0);
     cluster.handle(0, [Event::Skip(1)]);
@@ -38,6 +40,7 @@ fn a_leader_that_fills_holes_does_not_repeat_a_request() {
 /// Fails if a forwarded request is checked against the sessions before the decisions of the same
 /// turn are applied.
 #[test]
+#[ignore = "full tier"]
 fn a_forwarded_copy_that_arrives_with_the_votes_is_decided_once() {
     let mut cluster = Cluster::new(3, 0);
     cluster.loses = |it| matches!(it, Message::Accepted(_));

@@ -13,6 +13,7 @@ fn assert_serves_after(cluster: &mut Cluster, group: &[usize], ticks: u64) {
 
 /// Fails if a witness takes over when it is asked to: it has no state, and answers no request.
 #[test]
+#[ignore = "full tier"]
 fn a_handover_to_a_witness_leaves_a_leader_that_replies() {
     let mut cluster = Cluster::with_witnesses(3, &[NodeId(2)], 0);
     cluster.candidates = vec![NodeId(0), NodeId(1)];
@@ -23,6 +24,7 @@ fn a_handover_to_a_witness_leaves_a_leader_that_replies() {
 /// Five nodes form a chain, and the outer two promise slowly. Nodes 1 and 3 thus each have a slow
 /// quorum that includes node 2. Fails if node 2 lets them outbid each other for ever.
 #[test]
+#[ignore = "full tier"]
 fn two_candidates_with_slow_quorums_stop_outbidding_each_other() {
     let mut cluster = Cluster::new(5, 2);
     cluster.restart(2);
@@ -38,6 +40,7 @@ fn two_candidates_with_slow_quorums_stop_outbidding_each_other() {
 /// Only node 0 knows of a decision. It reports that to the next leader, and loses its store. Fails
 /// if the leader goes on waiting for the slot, because the replacement answers its heartbeats.
 #[test]
+#[ignore = "full tier"]
 fn a_leader_steps_down_if_its_missing_slots_are_lost_with_a_store() {
     let mut cluster = Cluster::new(3, 0);
     cluster.loses = |it| matches!(it, Message::Decide(_) | Message::CatchUp(_));

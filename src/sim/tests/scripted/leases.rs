@@ -36,6 +36,7 @@ fn assert_is_open(cluster: &Cluster, leader: usize) {
 /// Leader 1 proposes a session's end, but reaches no peer. Fails if leader 2 renews the lease
 /// before it has decided a slot: leader 3 would then adopt the proposed end.
 #[test]
+#[ignore = "full tier"]
 fn a_renewed_lease_survives_the_expiry_of_a_deposed_leader() {
     let mut cluster = stalled();
     let slot = cluster.replica(0).decided();
@@ -48,6 +49,7 @@ fn a_renewed_lease_survives_the_expiry_of_a_deposed_leader() {
 /// As above, but leader 2 adopts a slot that node 0 knows to be decided. Fails if that slot
 /// confirms leader 2: node 0 votes for it without a record, so leader 3 finds no trace of it.
 #[test]
+#[ignore = "full tier"]
 fn an_adopted_slot_does_not_confirm_a_leader() {
     let mut cluster = Cluster::new(3, 0);
     cluster.submit(0, ALL, &leased(1));
@@ -77,6 +79,7 @@ fn renew_and_fail_over(mut cluster: Cluster, group: &[usize]) {
 
 /// Fails if a session expires while a request is in flight. The request's reply renews the lease.
 #[test]
+#[ignore = "full tier"]
 fn a_session_does_not_expire_right_behind_its_request() {
     let mut cluster = stalled();
     cluster.run(ALL, TTL - ELECTION);
@@ -112,6 +115,7 @@ fn confirms_a_grant(cluster: &mut Cluster, id: u64) -> bool {
 
 /// Fails if a read alone confirms a grant: it still shows a session whose end is proposed.
 #[test]
+#[ignore = "full tier"]
 fn no_grant_is_reported_without_a_live_lease() {
     let mut cluster = stalled();
     assert!(confirms_a_grant(&mut cluster, 1));

@@ -8,6 +8,7 @@ use crate::paxos::{Change, Message, NodeId};
 /// Fails if the leader also fills the later slots, which belong to the new members. A duplicate of
 /// its `Decide` would then make a follower learn no-ops there.
 #[test]
+#[ignore = "full tier"]
 fn slots_after_an_adopted_change_belong_to_the_new_members() {
     let mut cluster = Cluster::new(4, 0);
     cluster.handle(0, [Event::Skip(3)]);
@@ -27,6 +28,7 @@ fn slots_after_an_adopted_change_belong_to_the_new_members() {
 /// nodes, and decide a write with node 4's old machine. Fails if the responses still count: the
 /// replacement and node 3 would form a quorum that lacks the write.
 #[test]
+#[ignore = "full tier"]
 fn recovery_responses_of_former_members_do_not_count() {
     let mut cluster = Cluster::new(5, 2);
     let new = cluster.replace(4);
@@ -43,6 +45,7 @@ fn recovery_responses_of_former_members_do_not_count() {
 
 /// Fails if a node that learns of its promotion votes without the rollback check.
 #[test]
+#[ignore = "full tier"]
 fn a_copy_from_the_time_as_a_learner_never_votes() {
     let mut cluster = Cluster::new(3, 0);
     let new = cluster.add_learner(0, &[0, 1, 2]);

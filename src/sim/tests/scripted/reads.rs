@@ -26,6 +26,7 @@ fn depose(cluster: &mut Cluster, majority: &[usize]) {
 
 /// Fails if a node echoes a heartbeat of a ballot below its promise.
 #[test]
+#[ignore = "full tier"]
 fn a_deposed_leader_answers_no_read() {
     let mut cluster = Cluster::new(3, 0);
     depose(&mut cluster, &[1, 2]);
@@ -37,6 +38,7 @@ fn a_deposed_leader_answers_no_read() {
 /// Fails if late echoes count for a later ballot of the same leader, whose rounds have the same
 /// numbers.
 #[test]
+#[ignore = "full tier"]
 fn echoes_of_an_earlier_ballot_confirm_no_read() {
     let mut cluster = Cluster::new(3, 0);
     cluster.run(&[0, 1, 2], 4 * ELECTION);
@@ -52,6 +54,7 @@ fn echoes_of_an_earlier_ballot_confirm_no_read() {
 
 /// Fails if the echo of a replaced machine that still runs counts for its member.
 #[test]
+#[ignore = "full tier"]
 fn echoes_of_a_replaced_store_confirm_no_read() {
     let mut cluster = Cluster::new(3, 0);
     let new = cluster.replace(2);
@@ -64,6 +67,7 @@ fn echoes_of_a_replaced_store_confirm_no_read() {
 
 /// Fails if a leader reports a session as unknown before a quorum has confirmed that it leads.
 #[test]
+#[ignore = "full tier"]
 fn a_deposed_leader_does_not_call_a_new_session_unknown() {
     let mut cluster = Cluster::new(3, 0);
     depose(&mut cluster, &[1, 2]);

@@ -12,6 +12,7 @@ use crate::storage::wal::log_codec::{self, LogEncoder};
 /// Node 4 votes and loses its store, and the replacement recovers from nodes that lack the vote.
 /// Fails if the leader still counts the lost vote: the other three decide the slot differently.
 #[test]
+#[ignore = "full tier"]
 fn the_vote_of_a_lost_store_completes_no_quorum() {
     let mut cluster = Cluster::new(5, 0);
     let slot = cluster.replica(0).decided();
@@ -27,6 +28,7 @@ fn the_vote_of_a_lost_store_completes_no_quorum() {
 /// The leader acknowledges a write with the vote of one follower, and loses its store. Fails if the
 /// replacement does not import that vote: it decides the slot again with the other follower.
 #[test]
+#[ignore = "full tier"]
 fn a_replacement_imports_a_vote_that_only_one_peer_reports() {
     for (voter, other) in [(0, 1), (1, 0)] {
         let mut cluster = Cluster::new(3, 2);
@@ -42,6 +44,7 @@ fn a_replacement_imports_a_vote_that_only_one_peer_reports() {
 
 /// Fails if the nodes keep their peers' vote counts only in memory.
 #[test]
+#[ignore = "full tier"]
 fn a_rollback_is_detected_after_a_restart_of_all_nodes() {
     let mut cluster = Cluster::new(3, 0);
     let old = cluster.backup(2);
@@ -57,6 +60,7 @@ fn a_rollback_is_detected_after_a_restart_of_all_nodes() {
 
 /// Fails if a witness may trim slots of which only one replica still has a snapshot.
 #[test]
+#[ignore = "full tier"]
 fn a_witness_does_not_count_the_snapshot_of_a_lost_store() {
     let to = NodeId(2);
     let mut config = Config::new(to, Incarnation(1), 3, Timing::from_election(ELECTION));
@@ -77,6 +81,7 @@ fn a_witness_does_not_count_the_snapshot_of_a_lost_store() {
 /// The high-water mark covers promises, and may lag behind votes. Fails if a damaged vote above the
 /// mark is taken for a torn last commit, so that the log opens without the later votes.
 #[test]
+#[ignore = "full tier"]
 fn damage_above_the_high_water_mark_loses_no_later_vote() {
     const FINGERPRINT: u32 = 7;
     let mut encoder = LogEncoder::fresh(FINGERPRINT);

@@ -215,6 +215,7 @@ impl SlowLinkCluster {
 
 /// Fails if a timeout repeats a request for a chunk, or if large commands leave chunks half empty.
 #[test]
+#[ignore = "full tier"]
 fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
     const TOTAL: usize = 4_000_000;
     for shape in [MEGABIT, MEGABYTE] {
@@ -239,6 +240,7 @@ fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
 /// Fails if a snapshot or an archive comes one chunk per round trip, or if the chunks in flight
 /// cost the receiver its leader.
 #[test]
+#[ignore = "full tier"]
 fn a_transfer_fills_a_fast_link_with_a_long_round_trip() {
     const RATE: u64 = 10_000;
     for (state_bytes, missed) in [(0, 30_000_000), (28_000_000, 2_000_000)] {
@@ -256,6 +258,7 @@ fn a_transfer_fills_a_fast_link_with_a_long_round_trip() {
 
 /// Fails if the chunks of the log do not grow on a fast link: 8 MB would take 31 round trips.
 #[test]
+#[ignore = "full tier"]
 fn a_follower_fetches_the_log_in_few_round_trips() {
     let mut cluster = SlowLinkCluster::new((40_000, 80), Pace::NEVER, 0);
     cluster.miss(8_000_000, 20_000);
@@ -265,6 +268,7 @@ fn a_follower_fetches_the_log_in_few_round_trips() {
 
 /// Fails if a follower loses its leader while a large Accept holds up the heartbeats.
 #[test]
+#[ignore = "full tier"]
 fn a_follower_keeps_up_and_keeps_its_leader() {
     let mut cluster = SlowLinkCluster::new(MEGABIT, SHORT_LOG, 0);
     for _ in 0..5 {
@@ -281,6 +285,7 @@ fn a_follower_keeps_up_and_keeps_its_leader() {
 /// Fails if the source drops the offered snapshot or trims the slots after it, or if the leader's
 /// proposals take the bandwidth from the transfer. Also fails if the log stays long afterwards.
 #[test]
+#[ignore = "full tier"]
 fn a_follower_catches_up_while_the_others_write_and_trim() {
     const STATE_BYTES: usize = 500_000;
     for (bytes, snapshot_slots) in [(10_000, 10), (BODY_BYTES_MAX, 1)] {
@@ -301,6 +306,7 @@ fn a_follower_catches_up_while_the_others_write_and_trim() {
 
 /// Fails if a source retains more data than its limit, be the receiver slow or gone.
 #[test]
+#[ignore = "full tier"]
 fn a_source_keeps_its_log_within_limits() {
     const LOG_BYTES: u64 = 2_000_000;
     let mut cluster = SlowLinkCluster::new(MEGABIT, SHORT_LOG, 0);
@@ -330,6 +336,7 @@ fn a_source_keeps_its_log_within_limits() {
 /// the command. Fails if a pre-vote, a campaign or a leader times out while an answer is on its
 /// way, or if a timeout repeats a large Accept.
 #[test]
+#[ignore = "full tier"]
 fn a_majority_that_needs_the_slow_node_elects_and_decides() {
     let mut cluster = SlowLinkCluster::new(MEGABIT, Pace::NEVER, 0);
     cluster.away = Some(NodeId(1));
@@ -348,6 +355,7 @@ fn a_majority_that_needs_the_slow_node_elects_and_decides() {
 
 /// Fails if a large Accept that was lost is never sent again, or if it is sent again twice.
 #[test]
+#[ignore = "full tier"]
 fn a_lost_large_proposal_is_sent_again_once() {
     let mut cluster = SlowLinkCluster::new(MEGABIT, Pace::NEVER, 0);
     cluster.away = Some(SLOW);
@@ -361,6 +369,7 @@ fn a_lost_large_proposal_is_sent_again_once() {
 
 /// Fails if a node waits for a peer that has fallen silent, or never repeats a lost request.
 #[test]
+#[ignore = "full tier"]
 fn a_follower_catches_up_despite_losses_and_a_silent_source() {
     for pace in [SHORT_LOG, Pace::NEVER] {
         let mut cluster = SlowLinkCluster::new(MEGABYTE, pace, 0);

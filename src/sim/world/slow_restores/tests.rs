@@ -40,6 +40,7 @@ fn repeated_transfers(world: &World) -> u64 {
 
 /// Fails if a source forgets a silent receiver, or retains its log when that has caught up.
 #[test]
+#[ignore = "full tier"]
 fn one_transfer_is_enough_although_the_leader_changes() {
     let mut world = writing(u64::MAX);
     let source = world.leader().expect("a leader");
@@ -56,6 +57,7 @@ fn one_transfer_is_enough_although_the_leader_changes() {
 
 /// Fails if a receiver waits for a source that has died.
 #[test]
+#[ignore = "full tier"]
 fn a_dead_source_costs_one_more_transfer() {
     let mut world = writing(u64::MAX);
     let source = world.leader().expect("a leader");
@@ -70,6 +72,7 @@ fn a_dead_source_costs_one_more_transfer() {
 
 /// Fails if a receiver that has died makes a log outgrow its limit.
 #[test]
+#[ignore = "full tier"]
 fn a_dead_receiver_is_forgotten_at_the_limit_of_the_log() {
     let mut world = restoring(LOG_BYTES);
     world.crash_for(AWAY, "stays away", u64::MAX / 2);
@@ -86,6 +89,7 @@ fn a_dead_receiver_is_forgotten_at_the_limit_of_the_log() {
 
 /// Fails if a node gives no warning when the limit makes it fetch again.
 #[test]
+#[ignore = "full tier"]
 fn a_transfer_that_the_limit_makes_useless_is_counted() {
     let mut world = restoring(LOG_BYTES);
     assert_eq!(repeated_transfers(&world), 0);

@@ -12,7 +12,7 @@ use libtest_mimic::{Failed, Trial};
 use super::clients::PYTHON;
 use super::http_client::ApiGateway;
 use super::running;
-use crate::support::need::Need::{FullCounts, Program, Released};
+use crate::support::need::Need::{Program, Released};
 use crate::support::released::release;
 use crate::support::{PROGRAM, Run, TestCluster, block_on, command, scale, test_if};
 
@@ -20,7 +20,7 @@ const MANUAL: &str = include_str!("../../../../docs/python.md");
 
 pub(super) fn tests() -> Vec<Trial> {
     let old = release("0.5.0");
-    let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old), FullCounts]);
+    let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old)]);
     let mut tests = vec![
         test_if("api::python::calls_keep_their_promises", &python, || checks("calls.py", *PROGRAM)),
         test_if("api::python::calls_fail_over", &python, || checks("failover.py", *PROGRAM)),

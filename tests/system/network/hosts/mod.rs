@@ -53,17 +53,6 @@ const NEEDS: &[Need] = &[
     Need::Network,
 ];
 
-/// The scenarios of the quick level, beside those of containers: at least one per kind of fault.
-const SAMPLE: [&str; 7] = [
-    "the_primary_is_cut_off",
-    "the_primary_cannot_send_to_one_follower",
-    outage::NAME,
-    "5_percent_of_all_packets_are_lost",
-    "step_primary_dies",
-    "polls::the_way_back_heals_late",
-    joins::NAME,
-];
-
 /// The role of the process that holds the hosts.
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("hosts", role)];
 
@@ -74,13 +63,10 @@ pub(crate) fn tests() -> Vec<Trial> {
     let containers = [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME]].concat();
     let others = others.chain([joins::NAME].iter().chain(&containers).map(|it| (*it).to_owned()));
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
-    let is_play = |sampled: &&str| plays.iter().any(|(_, name)| name == sampled);
-    assert!(SAMPLE.iter().all(is_play), "the sample names a play that does not exist");
     let test = |(group, name): (&str, String)| {
-        let is_quick = SAMPLE.contains(&name.as_str()) || containers.contains(&name.as_str());
         let tools =
             [compose::needs(&name), kubernetes::needs(&name), systemd::needs(&name)].concat();
-        let needs = [NEEDS, &tools, need::variant(is_quick)].concat();
+        let needs = [NEEDS, &tools].concat();
         need::test(&format!("network::hosts::{group}{name}"), &needs, move || {
             let data = data()?;
             ScenarioProcess::start(&name, data.path())?.finish(SCENARIO_TIMEOUT)

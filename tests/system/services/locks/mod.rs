@@ -93,7 +93,7 @@ async fn contention() -> Result<(), Failed> {
     let all: Vec<String> = (0..8).map(|lock| format!("lock {lock}")).collect();
     let shared = Rc::new(Shared::default());
     // An overloaded leader cannot renew all leases in time, and correctly lets sessions expire.
-    let session_count: usize = scale::load(16, 64);
+    let session_count: usize = scale::count(16, 64);
     let each = scale::lock_operations() / session_count as u64;
     let mut sessions = Vec::new();
     for at in 0..session_count {

@@ -1,0 +1,86 @@
+//! The system tests of the quick tier, which `make test` and `cargo test` run.
+//!
+//! All other system tests run in the full tier, or when they are selected by name. A test belongs
+//! in the quick tier only if its result does not depend on the machine's speed, and if it needs
+//! nothing but the tools that build the project.
+
+use libtest_mimic::{Arguments, Failed, Trial};
+
+use super::need::{self, Need};
+use super::{Run, command, scale};
+
+const QUICK: &[&str] = &[
+    // Durability, and kill-and-restart in both commit modes.
+    "consensus::random_kills::nothing_acknowledged_is_lost",
+    "consensus::random_kills::nothing_acknowledged_is_lost_with_commits_in_sled",
+    "storage::node_disk::a_store_changes_its_commit_mode_at_a_restart",
+    "storage::slow_disks::a_vote_waits_for_its_fsync",
+    // Learner sync.
+    "master::cases::crash_during_catch_up",
+    "master::cases::one_that_missed_all_must_serve",
+    // The master program.
+    "cli::readme::the_master_script_runs",
+    "master::cases::all_die_and_return",
+    "master::cases::majority_lost_and_found",
+    "master::cases::text_in_utf8",
+    // The services and the HTTP API.
+    "api::lines_keys_and_polls",
+    "api::topics::events_come_back_as_sent_and_in_order",
+    "services::chat::a_batch_outlives_its_leader",
+    "services::locks::one_of_twenty_gets_one_lock_and_each_its_own",
+    // TLS, which most other tests also use.
+    "services::all::certificates_name_the_cluster_and_guard_hidden_lines",
+    // Membership changes.
+    "membership::commands::a_node_joins_by_command_and_goes_on",
+    // Backup and restore.
+    "backups::pipes_work_in_place_of_files",
+    "backups::tokens_of_locks_do_not_return",
+    // The simulator.
+    "consensus::seeds::simulated_clusters_pass",
+    "consensus::seeds::simulated_logs_pass",
+    // This list.
+    "support::tier::quick_tests_exist_and_need_only_build_tools",
+];
+
+/// Returns whether this run is limited to the quick tier.
+pub(crate) fn is_quick_run(arguments: &Arguments) -> bool {
+    arguments.filter.is_none() && !scale::is_full()
+}
+
+/// Marks a test as ignored unless it is in the quick tier.
+pub(crate) fn ignore_unless_quick(test: Trial) -> Trial {
+    let is_quick = QUICK.contains(&test.name());
+    test.with_ignored_flag(!is_quick)
+}
+
+/// Returns the tests of this module.
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![
+        Trial::test("support::tier::quick_tests_exist_and_need_only_build_tools", quick_tests),
+        Trial::test("support::tier::a_name_or_the_full_tier_selects_any_test", selection),
+    ]
+}
+
+/// Fails if a renamed test has dropped out of the quick tier, or if the tier could skip a test.
+fn quick_tests() -> Result<(), Failed> {
+    let tests = crate::tests();
+    for name in QUICK {
+        assert!(tests.iter().any(|test| test.name() == *name), "no test is called {name}");
+        for need in need::of(name) {
+            assert!(matches!(need, Need::Program("gcc" | "make")), "{name} needs {need:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Fails if an unlisted test runs in the quick tier, or is ignored in any other run.
+fn selection() -> Result<(), Failed> {
+    let ignored = |filter: &str, counts: &str| {
+        let mut list = command(std::env::current_exe()?, &format!("--list --ignored {filter}"));
+        list.env("INDELIBLE_COUNTS", counts).run()?.success()
+    };
+    assert_eq!(ignored("", "quick")?.lines().count(), crate::tests().len() - QUICK.len());
+    assert_eq!(ignored("storage::", "quick")?, "");
+    assert_eq!(ignored("", "full")?, "");
+    Ok(())
+}
