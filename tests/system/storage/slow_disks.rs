@@ -103,8 +103,10 @@ async fn hanging_followers() -> Result<(), Failed> {
 
 /// Fails if a leader stays although its commits end long after their decisions.
 async fn slow_leader() -> Result<(), Failed> {
-    let mut faulty = Faulty::start(Duration::from_secs(1), &[]).await?;
-    faulty.inject(LEADER, "slow")?;
+    // A disk counts as slow only if it takes several times as long as a decision. The delay must
+    // therefore dwarf the followers' latency on a busy machine, yet stay below the election timeout.
+    let mut faulty = Faulty::start(Duration::from_secs(3), &[]).await?;
+    faulty.inject(LEADER, "very-slow")?;
     until("another node leads", async || {
         faulty.write(TIMEOUT).await?;
         Ok(faulty.cluster.leader().await.is_some_and(|leader| leader != LEADER))

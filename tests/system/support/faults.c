@@ -20,6 +20,7 @@ static int faulty_sync(long call, int fd) {
     prctl(PR_GET_NAME, thread);
     while (has("hang") || (has("hang-snapshot") && strcmp(thread, "keeper") == 0)) usleep(10000);
     if (has("slow")) usleep(150000);
+    if (has("very-slow")) sleep(2);
     if (has("fail")) return errno = EIO, -1;
     return syscall(call, fd);
 }
