@@ -40,13 +40,12 @@ struct Faulty {
 
 impl Faulty {
     /// Starts the nodes, and makes node 0 the leader.
-    async fn start(election: Duration, flags: &[&str]) -> Result<Faulty, Failed> {
+    async fn start(election: Duration) -> Result<Faulty, Failed> {
         let faults = data()?;
         let enter = preloading(&faults)?;
         let mut cluster =
             TestCluster::wrapped(options(3), enter, |cluster| Cluster { election, ..cluster })?;
         cluster.expect_faults();
-        cluster.set_flags(flags);
         cluster.up_led_by_first().await?;
         let client = Client::connect(cluster.cluster());
         let faulty = Faulty { cluster, client, faults };
@@ -68,7 +67,7 @@ impl Faulty {
 /// Fails if the event loop waits for a commit, or if the leader's vote counts before it is durable.
 async fn hanging_leader() -> Result<(), Failed> {
     // This long timeout rules out elections and handovers, and a hanging node is not declared dead.
-    let mut faulty = Faulty::start(Duration::from_secs(20), &[]).await?;
+    let mut faulty = Faulty::start(Duration::from_secs(20)).await?;
     // Promises and new peers are barriers, and a node would wait for their commits.
     until("the leader knows both followers", async || {
         Ok(faulty.cluster.status(LEADER).await.is_some_and(|status| status.stores.len() >= 2))
@@ -86,26 +85,24 @@ async fn hanging_leader() -> Result<(), Failed> {
     faulty.write(TIMEOUT).await
 }
 
-/// Fails if a follower votes without an fsync, in either commit mode.
+/// Fails if a follower votes without an fsync. With `--commit sled`, the fsync bypasses the C
+/// library and its injected faults, so `master::commit` checks that mode with strace.
 async fn hanging_followers() -> Result<(), Failed> {
-    for mode in ["--commit=tail", "--commit=sled"] {
-        let faulty = Faulty::start(Duration::from_secs(5), &[mode]).await?;
-        faulty.inject(NodeId(1), "hang")?;
-        faulty.inject(NodeId(2), "hang")?;
-        assert!(faulty.write(Duration::from_secs(1)).await.is_err(), "only one disk has it");
-        for file in ["1-hang", "2-hang"] {
-            fs::remove_file(faulty.faults.path().join(file))?;
-        }
-        faulty.write(TIMEOUT).await?;
+    let faulty = Faulty::start(Duration::from_secs(5)).await?;
+    faulty.inject(NodeId(1), "hang")?;
+    faulty.inject(NodeId(2), "hang")?;
+    assert!(faulty.write(Duration::from_secs(1)).await.is_err(), "only one disk has it");
+    for file in ["1-hang", "2-hang"] {
+        fs::remove_file(faulty.faults.path().join(file))?;
     }
-    Ok(())
+    faulty.write(TIMEOUT).await
 }
 
 /// Fails if a leader stays although its commits end long after their decisions.
 async fn slow_leader() -> Result<(), Failed> {
     // A disk counts as slow only if it takes several times as long as a decision. The delay must
     // therefore dwarf the followers' latency on a busy machine, yet stay below the election timeout.
-    let mut faulty = Faulty::start(Duration::from_secs(3), &[]).await?;
+    let mut faulty = Faulty::start(Duration::from_secs(3)).await?;
     faulty.inject(LEADER, "very-slow")?;
     until("another node leads", async || {
         faulty.write(TIMEOUT).await?;
@@ -117,7 +114,7 @@ async fn slow_leader() -> Result<(), Failed> {
 
 /// Fails if a campaign ends before the four syncs of its two promises, which take 600 ms here.
 async fn election() -> Result<(), Failed> {
-    let mut faulty = Faulty::start(Duration::from_millis(400), &[]).await?;
+    let mut faulty = Faulty::start(Duration::from_millis(400)).await?;
     for node in (0..3).map(NodeId) {
         faulty.inject(node, "slow")?;
     }
