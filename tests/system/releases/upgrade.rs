@@ -167,11 +167,11 @@ impl Upgrade {
             let log = cluster.log(node);
             assert!(joiner.is_alive(), "{program} joins: {log}");
             let has_snapshot = !history::snapshots(&cluster.store(node)).is_empty();
-            let promoted = if program == *PROGRAM {
-                "this node is now a voting member (promoted at slot "
-            } else {
-                "this node votes from slot "
-            };
+            let promoted = released::wording(
+                program,
+                "this node votes from slot ",
+                "this node is now a voting member (promoted at slot ",
+            );
             Ok(log.contains(promoted) && has_snapshot)
         })
         .await?;

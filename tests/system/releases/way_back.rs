@@ -64,7 +64,9 @@ async fn there_and_back(release: &Release) -> Result<(), Failed> {
     cluster.set_program_of(replaced, Path::new(old));
     cluster.replace(replaced)?;
     cluster.wait_for_vote(replaced).await?;
-    cluster.wait_for_log(replaced, "the transfer of a snapshot has ended").await?;
+    let transferred =
+        released::wording(old, "the transfer of a snapshot has ended", "snapshot transfer ended");
+    cluster.wait_for_log(replaced, transferred).await?;
     cluster.kill(killed);
     start_with(&mut cluster, killed, old).await?;
     cluster.shut_down(stopped).await?;
@@ -97,8 +99,9 @@ async fn start(program: &str) -> Result<TestCluster, Failed> {
     // For that reason, 0.5.0 settles its id reliably only in plaintext.
     cluster.set_flags(&["--tls=off"]);
     cluster.start_all()?;
+    let settled = released::wording(program, "the id of this cluster is", "the cluster ID is");
     for node in NODES {
-        cluster.wait_for_log(node, "the id of this cluster is").await?;
+        cluster.wait_for_log(node, settled).await?;
     }
     for node in NODES {
         cluster.shut_down(node).await?;
