@@ -76,7 +76,12 @@ async fn python_programs(
 
     cut(&cluster, http.publish("orders", "\"missed\"").await? + 1)?;
     let resumed = program("consume.py", &["orders", "position"]).run_async().await?;
-    resumed.fails(1, "Repair what depends on the events").map(drop)
+    let advice = released::wording(
+        release.program,
+        "Repair what depends on the events",
+        "Repair any state that depends on these events",
+    );
+    resumed.fails(1, advice).map(drop)
 }
 
 async fn stores(version: &str) -> Result<(), Failed> {

@@ -80,7 +80,7 @@ pub(crate) fn newest() -> &'static Release {
     all().last().expect("the table has rows")
 }
 
-/// Selects the wording of a log message for a binary. Release 0.8.0 reworded most messages.
+/// Selects the wording of a message for a binary. Release 0.8.0 reworded most messages.
 pub(crate) fn wording<'a>(program: &str, before_0_8: &'a str, current: &'a str) -> &'a str {
     let mut earlier = all().iter().take_while(|release| release.version != "0.8.0");
     if earlier.any(|release| release.program == program) { before_0_8 } else { current }
