@@ -75,12 +75,13 @@ fn quick_tests() -> Result<(), Failed> {
 
 /// Fails if an unlisted test runs in the quick tier, or is ignored in any other run.
 fn selection() -> Result<(), Failed> {
-    let ignored = |filter: &str, counts: &str| {
-        let mut list = command(std::env::current_exe()?, &format!("--list --ignored {filter}"));
-        list.env("INDELIBLE_COUNTS", counts).run()?.success()
+    let count = |arguments: &str, counts: &str| -> Result<usize, Failed> {
+        let mut list = command(std::env::current_exe()?, &format!("--list {arguments}"));
+        Ok(list.env("INDELIBLE_COUNTS", counts).run()?.success()?.lines().count())
     };
-    assert_eq!(ignored("", "quick")?.lines().count(), crate::tests().len() - QUICK.len());
-    assert_eq!(ignored("storage::", "quick")?, "");
-    assert_eq!(ignored("", "full")?, "");
+    // The number of tests depends on the counts, because each random script is a test.
+    assert_eq!(count("", "quick")? - count("--ignored", "quick")?, QUICK.len());
+    assert_eq!(count("--ignored storage::", "quick")?, 0);
+    assert_eq!(count("--ignored", "full")?, 0);
     Ok(())
 }
