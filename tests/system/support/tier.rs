@@ -28,6 +28,7 @@ const QUICK: &[&str] = &[
     "api::topics::events_come_back_as_sent_and_in_order",
     "services::chat::a_batch_outlives_its_leader",
     "services::locks::one_of_twenty_gets_one_lock_and_each_its_own",
+    "services::polls::a_file_of_somebody_else_stays_as_it_is",
     // TLS, which most other tests also use.
     "services::all::certificates_name_the_cluster_and_guard_hidden_lines",
     // Membership changes.
