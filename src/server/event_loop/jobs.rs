@@ -19,8 +19,10 @@ use crate::server::erased::ServerNode;
 use crate::server::transport::incoming::Sink;
 use crate::wire::client::{Alert, NoChange, Order};
 
-/// The maximum size of waiting client jobs in bytes.
-const CLIENTS_BYTES_MAX: usize = 8 << 20;
+/// The maximum size of waiting client jobs in bytes. Heartbeats and lease renewals queue behind
+/// these jobs, so even a node with little CPU time must handle them within an election timeout.
+/// A larger job takes the whole budget.
+const CLIENTS_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum size of waiting peer messages in bytes.
 const PEERS_BYTES_MAX: usize = 16 << 20;
@@ -209,16 +211,28 @@ mod tests {
         let (clients, peers, mut inbox) = queue(false);
         let mut queued = 0;
         let is_queued = |push: Option<Option<()>>| push == Some(Some(()));
-        while is_queued(now(clients.push(Job::Input(Event::Heal.into()), 1 << 20)).await) {
+        while is_queued(now(clients.push(Job::Input(Event::Heal.into()), 64 << 10)).await) {
             queued += 1;
         }
-        assert_eq!(queued, CLIENTS_BYTES_MAX >> 20);
+        assert_eq!(queued, 8);
         assert_eq!(now(peers.take(Event::Reset(NodeId(1)), 0)).await, Some(true));
         drop(inbox.recv().await);
         assert!(
-            is_queued(now(clients.push(Job::Input(Event::Heal.into()), 1 << 20)).await),
+            is_queued(now(clients.push(Job::Input(Event::Heal.into()), 64 << 10)).await),
             "room again"
         );
+    }
+
+    /// Fails if a job that exceeds the budget waits forever, or if smaller jobs can starve it.
+    #[tokio::test]
+    async fn a_job_larger_than_the_budget_gets_its_turn() {
+        let (clients, _, mut inbox) = queue(false);
+        clients.push(Job::Committed, 0).await;
+        let mut large = std::pin::pin!(clients.push(Job::Committed, 2 * CLIENTS_BYTES_MAX));
+        assert_eq!(now(&mut large).await, None);
+        assert_eq!(now(clients.push(Job::Committed, 0)).await, None);
+        drop(inbox.recv().await);
+        assert_eq!(now(large).await, Some(Some(())));
     }
 
     /// Returns the result of a future if it is ready at once.
