@@ -93,6 +93,7 @@ pub(crate) use multiplexed::MultiplexedSession;
 pub use probe::Probe;
 #[doc(hidden)]
 pub use relay::Way;
+pub(crate) use router::SILENCE_TIMEOUT;
 #[cfg(feature = "sim")]
 pub(crate) use {identity::rule, session::stepped};
 

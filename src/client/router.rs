@@ -11,6 +11,8 @@
 //! - The client *suspects* its node earlier: after a shorter silence, or when the node steps down
 //!   without a successor. It then asks another member (`inquiry`), and moves only if that member
 //!   names another leader. A leader that is merely slow thus keeps its clients and their requests.
+//!   A client that awaits no answer and has neither a lease nor a watch does not ask. Hundreds of
+//!   subscribers would otherwise flood an overloaded cluster with handshakes.
 //!
 //! The client keeps a working connection until the next one is open. During an outage, the client
 //! therefore stays with the last live node, which can still serve the archive.
@@ -28,7 +30,7 @@ use crate::wire::client::{NodeStatus, ToNode};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for closing a connection that receives nothing. Nodes ping ten times as often.
-pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The minimum silence after which a node is suspected. A live node sends at least every 200 ms.
 const SUSPICION_TIMEOUT_MIN: Duration = Duration::from_millis(250);
@@ -60,6 +62,8 @@ pub(crate) struct Router {
     peer: Option<Peer>,
     dial: Option<Dial>,
     awaited: Awaited,
+    /// Whether the client must follow a new leader promptly even while it awaits no answer.
+    pub(crate) has_lease_or_watch: bool,
 }
 
 /// An attempt to connect.
@@ -139,6 +143,7 @@ impl Router {
             peer: None,
             dial: None,
             awaited: Awaited::Nothing,
+            has_lease_or_watch: false,
         }
     }
 
@@ -244,6 +249,9 @@ impl Router {
             let dial = self.dial?;
             return Some((dial.node, dial.at + self.suspicion_timeout));
         };
+        if self.awaited != Awaited::Answers && !self.has_lease_or_watch {
+            return None;
+        }
         let is_quiet = now >= peer.received_at + self.suspicion_timeout;
         let is_deposed = peer.has_stepped_down && self.awaited != Awaited::Nothing;
         // A node that names another leader needs no inquiry: the client dials that leader anyway.
@@ -448,6 +456,25 @@ mod tests {
         it.reports(Some(1), 900);
         assert_eq!((it.dials(Awaited::Answers, 900), it.asks(900)), (Some(1), None));
         assert!(it.0.is_open(it.at(900)), "the old connection stays until the new one is open");
+    }
+
+    /// Fails if idle clients add connections to a slow cluster, if they never leave a silent node,
+    /// or if a writer, a lock holder or a watcher counts as idle.
+    #[test]
+    fn only_idle_clients_wait_for_the_silence_timeout() {
+        for (awaited, has_lease_or_watch, asks) in [
+            (Awaited::Nothing, false, false),
+            (Awaited::Entries, false, false),
+            (Awaited::Answers, false, true),
+            (Awaited::Nothing, true, true),
+            (Awaited::Entries, true, true),
+        ] {
+            let mut it = Harness::at_node_0(Some(0));
+            it.0.has_lease_or_watch = has_lease_or_watch;
+            it.dials(awaited, 250);
+            assert_eq!(it.0.inquiry().is_some(), asks, "{awaited:?}, {has_lease_or_watch}");
+            assert!(it.0.is_silent(it.at(1000)));
+        }
     }
 
     /// Fails if a client dials dead members in a loop, or keeps asking about a live leader.

@@ -326,6 +326,11 @@ impl Session {
         self.requests.values().any(|in_flight| in_flight.request.is_withdrawn())
     }
 
+    /// Whether this session has a lease, or waits for notices to a multiplexed session with one.
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease_state.is_active() || self.multiplexing.has_listeners()
+    }
+
     pub(super) fn awaited(&self) -> Awaited {
         let has_requests = self.needs(RequestNumber(0));
         let has_calls = self.queries.are_open() || self.multiplexing.is_waiting();

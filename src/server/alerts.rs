@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Shared;
+use super::connection::refusals::ConnectionLimit;
 use super::erased::ServerNode;
 use super::output::repair_log;
 use super::output::status_log::TRANSFER_FAILS;
@@ -246,10 +247,13 @@ pub(super) fn of_connections(shared: &Shared) -> Vec<Alert> {
     let NodeId(node) = shared.identity.node;
     let mut alerts = Vec::new();
     let mut add = |name, message| alerts.push(Alert::new(name, message));
-    if shared.refusals.last_at_limit().is_some_and(|at| at.elapsed() < REFUSAL_MEMORY) {
+    if shared.refusals.has_reached(ConnectionLimit::Clients, REFUSAL_MEMORY) {
         let remedy = "find the client that is leaking connections, or raise `ulimit -n` or \
             --clients-per-address";
         add("ClientsRefused", format!("node {node} has too many connections: {remedy}"));
+    } else if shared.refusals.has_reached(ConnectionLimit::Handshakes, REFUSAL_MEMORY) {
+        let remedy = "check whether the node has enough CPU time, and start clients gradually";
+        add("ClientsRefused", format!("node {node} has too many unfinished handshakes: {remedy}"));
     }
     if shared.book.tls().and_then(Tls::reload_error).is_some() {
         let refusal = format!("node {node} failed to reload its certificate or permissions");

@@ -165,6 +165,8 @@ impl<'d> Connection<'d> {
 
     /// Applies the router's decisions: which node to dial, and whether to send on this connection.
     fn update_route(&mut self, now: Instant) {
+        let has_watch = self.watches.values().any(|caller| !caller.is_closed());
+        self.driver.router.has_lease_or_watch = has_watch || self.driver.session.has_lease();
         self.driver.update_dialer(now);
         let was_open = std::mem::replace(&mut self.is_open, self.driver.router.is_open(now));
         if self.is_open && !was_open {

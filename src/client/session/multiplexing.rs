@@ -144,6 +144,10 @@ impl Multiplexing {
         self.calls.iter_mut().for_each(|in_flight| in_flight.timer.reset_backoff());
     }
 
+    pub(super) fn has_listeners(&self) -> bool {
+        self.listeners.iter().any(|(_, listener)| listener.strong_count() > 0)
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         !self.calls.is_empty()
     }

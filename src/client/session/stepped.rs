@@ -139,6 +139,10 @@ impl Stepped {
         Some(self.session.gaps.first_slot())
     }
 
+    pub(crate) fn has_lease(&self) -> bool {
+        self.session.has_lease()
+    }
+
     pub(crate) fn awaited(&self) -> Awaited {
         self.session.awaited()
     }

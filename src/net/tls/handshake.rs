@@ -172,10 +172,13 @@ impl Tls {
             Ok(_) => return Ok(Some(socket.into())),
             Err(_) => return Ok(None),
         }
-        // The semaphore is never closed.
-        let _permit = self.0.handshakes[usize::from(is_member_host)].acquire().await;
-        let acceptor = TlsAcceptor::from(self.state().credentials.server_config.clone());
-        match acceptor.accept(socket).into_fallible().await {
+        let handshake = |socket| {
+            let acceptor = TlsAcceptor::from(self.state().credentials.server_config.clone());
+            acceptor.accept(socket).into_fallible()
+        };
+        let pool = &self.0.handshakes[usize::from(is_member_host)];
+        let Some(result) = pool.run(socket, handshake).await else { return Ok(None) };
+        match result {
             Ok(stream) => {
                 let (socket, connection) = stream.into_inner();
                 Ok(Some(Stream::encrypted(socket, Connection::Server(connection))))

@@ -20,6 +20,7 @@ mod chain;
 mod credentials;
 mod diagnosis;
 mod handshake;
+mod handshake_pool;
 mod peer;
 mod pem;
 mod reload;
@@ -33,12 +34,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::cluster::{Access, Cluster};
 use crate::paxos::NodeId;
 use crate::wire::reason::{Reason, readable};
 use credentials::Credentials;
+use handshake_pool::HandshakePool;
 use reload::{Reload, Source};
 
 #[doc(hidden)]
@@ -59,10 +61,6 @@ pub(crate) use chain::Expiry;
 pub(crate) use credentials::provider;
 pub(crate) use handshake::{accept_plain, refuse_crowded};
 pub(crate) use peer::Peer;
-
-/// The maximum number of concurrent TLS handshakes, which are expensive. Connections from members'
-/// addresses have a separate pool of the same size.
-const HANDSHAKES_MAX: usize = 64;
 
 /// How long before its certificate expires a node begins to warn.
 #[doc(hidden)]
@@ -110,8 +108,8 @@ struct Shared {
     source: Source,
     state: watch::Sender<Arc<State>>,
     reload: Mutex<Reload>,
-    /// The handshake permits: for other addresses, and for members' addresses.
-    handshakes: [Semaphore; 2],
+    /// The handshake pools: for other addresses, and for members' addresses.
+    handshakes: [HandshakePool; 2],
 }
 
 /// Everything that a reload may replace.
@@ -181,7 +179,7 @@ impl Tls {
 
     fn new(mode: Mode, source: Source, reload: Reload, state: State) -> Tls {
         let (reload, state) = (Mutex::new(reload), watch::Sender::new(Arc::new(state)));
-        let handshakes = [HANDSHAKES_MAX; 2].map(Semaphore::new);
+        let handshakes = [HandshakePool::new(), HandshakePool::new()];
         Tls(Arc::new(Shared { mode, source, state, reload, handshakes }))
     }
 

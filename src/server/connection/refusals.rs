@@ -25,8 +25,17 @@ pub(crate) struct Refusals {
     logged: Mutex<BTreeMap<(IpAddr, String), Instant>>,
     /// The number of refused callers by reason.
     refused: Mutex<BTreeMap<&'static str, u64>>,
-    /// The time of the last refusal that was due to a limit.
-    last_at_limit: Mutex<Option<Instant>>,
+    /// The time of the last refusal at each limit.
+    last_at_limit: Mutex<BTreeMap<ConnectionLimit, Instant>>,
+}
+
+/// A limit at which a node rejects connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ConnectionLimit {
+    /// Connections that have not completed their handshake.
+    Handshakes,
+    /// Established client connections.
+    Clients,
 }
 
 impl Refusals {
@@ -43,25 +52,28 @@ impl Refusals {
 
     /// Counts a refused connection. `None` means that no permit was free to read its hello.
     pub(crate) fn count(&self, refused: Option<&Refused>) {
-        let reason = match refused {
-            None => "crowded",
-            Some(Refused::Silent) => "silent",
-            Some(Refused::Foreign(_)) => "foreign",
-            Some(Refused::Replaced(_)) => "replaced",
-            Some(Refused::Unwelcome(why)) if Reason::parse(why) == Some(Reason::Full) => "full",
-            Some(Refused::Unwelcome(_)) => "unwelcome",
+        let (reason, limit) = match refused {
+            None => ("crowded", Some(ConnectionLimit::Handshakes)),
+            Some(Refused::Silent) => ("silent", None),
+            Some(Refused::Foreign(_)) => ("foreign", None),
+            Some(Refused::Replaced(_)) => ("replaced", None),
+            Some(Refused::Unwelcome(why)) if Reason::parse(why) == Some(Reason::Full) => {
+                ("full", Some(ConnectionLimit::Clients))
+            }
+            Some(Refused::Unwelcome(_)) => ("unwelcome", None),
         };
-        if matches!(reason, "crowded" | "full") {
-            *self.last_at_limit.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(Instant::now());
+        if let Some(limit) = limit {
+            let mut last = self.last_at_limit.lock().unwrap_or_else(PoisonError::into_inner);
+            last.insert(limit, Instant::now());
         }
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         *refused.entry(reason).or_default() += 1;
     }
 
-    /// Returns the time of the last refusal that was due to a limit on connections.
-    pub(crate) fn last_at_limit(&self) -> Option<Instant> {
-        *self.last_at_limit.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Whether a connection was rejected at this limit within the last `period`.
+    pub(crate) fn has_reached(&self, limit: ConnectionLimit, period: Duration) -> bool {
+        let last = self.last_at_limit.lock().unwrap_or_else(PoisonError::into_inner);
+        last.get(&limit).is_some_and(|at| at.elapsed() < period)
     }
 
     /// Returns the number of refused callers by reason.
@@ -88,6 +100,18 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+
+    /// Fails if a backlog of handshakes is reported as a connection leak, or the reverse.
+    #[test]
+    fn the_two_connection_limits_are_distinguished() {
+        let full = Refused::Unwelcome(Reason::Full.format(&[&""]));
+        for (refused, expected) in [(None, [true, false]), (Some(&full), [false, true])] {
+            let refusals = Refusals::default();
+            refusals.count(refused);
+            let limits = [ConnectionLimit::Handshakes, ConnectionLimit::Clients];
+            assert_eq!(limits.map(|limit| refusals.has_reached(limit, Duration::MAX)), expected);
+        }
+    }
 
     /// Fails if each repeat is a warning, or if a refusal suppresses other reasons or addresses.
     #[test]

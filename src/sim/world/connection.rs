@@ -265,6 +265,7 @@ impl Connection {
     /// Passes the leader that the asked member knows to the router, if the router has an inquiry.
     fn inquire(&mut self, context: &TurnContext) {
         let now = self.epoch.at(self.router_ms(context.now));
+        self.router.has_lease_or_watch = self.session.has_lease();
         self.router.poll(self.session.awaited(), now);
         let Some(inquiry) = self.router.inquiry().filter(|it| it.at <= now) else { return };
         let view = context.nodes[usize::from(inquiry.member.0)];
