@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::client::SILENCE_TIMEOUT;
 use crate::cluster::{ALL, Service};
 use crate::rsm::{Archive, Context, StateMachine, forward_state_machine};
 use crate::server::erased::AnyMachine;
@@ -17,7 +18,8 @@ use crate::server::erased::AnyMachine;
 /// The shortest interval between two warnings about the same method.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Returns a state machine that logs a warning when a call takes a quarter of the election timeout.
+/// Returns a state machine that logs a warning when a call takes a quarter of the election timeout,
+/// or half of the time after which clients leave a silent node.
 pub(crate) fn watch(machine: AnyMachine, service: &str, election: Duration) -> AnyMachine {
     // The operator of a built-in service cannot change its methods, and should not pay for reading
     // the clock around each command.
@@ -74,12 +76,14 @@ impl Timer {
         if self.is_due(method, took, started + took) {
             let millis = took.as_millis() as u64;
             let election = self.election.as_millis();
+            let silence = SILENCE_TIMEOUT.as_millis();
             tracing::warn!(
                 method,
                 millis,
                 "`StateMachine::{method}` blocked this node for {millis} ms (the election timeout \
                  is {election} ms). A node sends no heartbeats while a state machine method is \
-                 running. Split the work into shorter calls, or raise the timeout"
+                 running, and clients leave it after {silence} ms regardless of the election \
+                 timeout. Split the work into shorter calls"
             );
         }
         result
@@ -87,7 +91,7 @@ impl Timer {
 
     /// Whether to warn now about a call that took this long.
     fn is_due(&self, method: &'static str, took: Duration, now: Instant) -> bool {
-        if took < self.election / 4 {
+        if took < (self.election / 4).min(SILENCE_TIMEOUT / 2) {
             return false;
         }
         let mut warned = self.warned.borrow_mut();
@@ -102,6 +106,14 @@ impl Timer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Fails if a long election timeout hides a call that makes clients leave the node.
+    #[test]
+    fn the_threshold_stays_below_the_client_timeout() {
+        let timer = Timer::new(Duration::from_secs(10));
+        let warns = |millis| timer.is_due("query", Duration::from_millis(millis), Instant::now());
+        assert_eq!([499, 500].map(warns), [false, true]);
+    }
 
     /// Fails if the threshold changes, if warnings are not rate-limited, or if the warning about
     /// one method suppresses the warning about a different one.
