@@ -10,6 +10,8 @@ use super::error::{Code, Error};
 use super::input::{Body, check_text};
 use super::keys::Key;
 use super::lines::{self, LIMIT_DEFAULT, Line, Page, TEXT_BYTES_MAX};
+use super::log_tail::Scan;
+use super::page_window::QueryKind;
 use super::polls::{Poll, new_poll};
 use super::service::{ServiceClient, decode};
 use super::stream::Batch;
@@ -112,9 +114,13 @@ impl Backend for RoomBackend {
             for _ in 0..QUERIES_MAX {
                 let rest = (limit - page.lines.len()) as u32;
                 let query = Query::From { from: Slot(page.next), limit: rest };
-                let Answer::Lines(found) = self.0.query_history(query.encode()).await? else {
+                let kind = QueryKind::Forward(Slot(page.next));
+                let answer = self.0.query_bytes(query.encode(), kind).await?;
+                let Answer::Lines(found) = decode(&answer)? else {
                     return Err(Error::unexpected());
                 };
+                let is_at_limit = found.lines.len() >= rest as usize;
+                self.0.pages.on_scan(Scan { next: found.next, end: found.end, is_at_limit });
                 bytes +=
                     found.lines.iter().flat_map(|(_, it)| &it.text).map(Bytes::len).sum::<usize>();
                 page.lines.extend(found.lines.into_iter().map(|(slot, it)| Line::new(slot, it)));

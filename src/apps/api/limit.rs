@@ -64,6 +64,11 @@ impl Limit {
         Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
+    /// Whether less than a quarter of the permits are free.
+    pub(super) fn is_almost_full(&self) -> bool {
+        self.permits.available_permits() < self.count / 4
+    }
+
     /// Returns the error for a request that got no permit.
     pub(super) fn error(&self) -> Error {
         let Limit { count, what, .. } = self;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -184,6 +184,10 @@ pub(super) async fn acquire(
     let hold = Hold::open(gateway.locks()?, &caller, &path, ttl)?;
     let permit = wait_ms.and_then(|_| gateway.waits.try_enter(&caller));
     if wait_ms.is_some() && permit.is_none() {
+        // While the cluster is slow, these attempts would pile up and take all request slots.
+        if gateway.calls.is_almost_full() {
+            return Err(gateway.waits.reject());
+        }
         // Released clients back off only after 429. They give up after 409, and repeat 423 at once.
         return hold.acquire_if_free(label).await?.ok_or_else(|| gateway.waits.reject());
     }
@@ -199,6 +203,12 @@ pub(super) async fn acquire(
             () = gateway.interrupted(&caller) => return Err(waiting),
         }
     }
+}
+
+/// Whether a request goes to [`renew`] or [`release`].
+pub(super) fn is_renewal_or_release(method: &Method, path: &str) -> bool {
+    // No other lock route accepts these methods.
+    matches!(*method, Method::POST | Method::DELETE) && path.starts_with("/v1/locks/")
 }
 
 /// Renew a lock lease

@@ -6,6 +6,7 @@
 //! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
 //! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
 //! | `budget`, `page_window` | the memory that answers and streams share; the reads in flight |
+//! | `log_tail` | the slots from which a scan of history is short |
 //! | `limit` | the limits on concurrent calls, waits and streams |
 //! | `watches` | the reads that the watchers of a lock share |
 //! | `openapi` | the OpenAPI document, generated from the routes |
@@ -35,6 +36,7 @@ mod keys;
 mod limit;
 mod lines;
 mod locks;
+mod log_tail;
 mod openapi;
 mod page_window;
 mod polls;
@@ -61,7 +63,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::backend::{Backend, RoomBackend, SingleBackend};
@@ -88,7 +90,11 @@ pub(crate) const STREAMS_DEFAULT: u16 = 256;
 /// leader, and a node accepts 1,024 connections from one address.
 const CALLS_MAX: usize = 512;
 
-/// The maximum number of calls that wait for a lock. The other calls remain for renewals.
+/// The number of additional calls that can only renew or release a hold, so that an overloaded
+/// gateway does not cost holders their locks.
+const RESERVED_CALLS: usize = 128;
+
+/// The maximum number of calls that wait for a lock.
 const WAITS_MAX: usize = CALLS_MAX / 2;
 
 /// The number of connections that the port accepts in addition to one for each stream.
@@ -111,6 +117,7 @@ struct Gateway {
     monitor: GatewayMonitor,
     refused_hooks: RefusalLog,
     calls: Limit,
+    reserved_calls: Limit,
     waits: TrackedLimit,
     streams: TrackedLimit,
     budget: Budget,
@@ -151,6 +158,7 @@ pub(crate) async fn serve(
         monitor: monitor.clone(),
         refused_hooks: RefusalLog::default(),
         calls: Limit::new(CALLS_MAX, "concurrent requests"),
+        reserved_calls: Limit::new(RESERVED_CALLS, "renewals and releases"),
         waits: TrackedLimit::new(WAITS_MAX, "requests waiting for locks"),
         streams: TrackedLimit::new(streams_max, "open streams (see --api-streams)"),
         budget: Budget::new(),
@@ -210,7 +218,7 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
     let hook_call = HookCall::of(&request);
     let permit = match gateway.refusal(request.headers()) {
         Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
-        None => gateway.calls.try_enter().ok_or_else(|| gateway.calls.error()),
+        None => gateway.try_enter(&request).ok_or_else(|| gateway.calls.error()),
     };
     let mut response = match permit {
         Ok(_permit) => next.run(request).await,
@@ -227,6 +235,16 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
 }
 
 impl Gateway {
+    /// Returns a request slot, if one is free for this request.
+    fn try_enter(&self, request: &Request) -> Option<OwnedSemaphorePermit> {
+        match self.calls.try_enter() {
+            None if locks::is_renewal_or_release(request.method(), request.uri().path()) => {
+                self.reserved_calls.try_enter()
+            }
+            permit => permit,
+        }
+    }
+
     /// Returns the reason to refuse a call that another site's page may have made.
     fn refusal(&self, headers: &HeaderMap) -> Option<String> {
         match self.tokens {

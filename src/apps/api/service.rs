@@ -57,7 +57,7 @@ pub(super) struct ServiceClient {
     writer: Shared,
     /// A separate client for queries, so that long answers do not delay commands.
     reader: Shared,
-    pages: PageWindow,
+    pub(super) pages: PageWindow,
     /// The time at which the last page arrived.
     page_at: Mutex<Instant>,
     log: Mutex<Option<CachedLogName>>,
@@ -149,7 +149,7 @@ impl ServiceClient {
         let limit = time_left().max(PAGE_TIMEOUT_MIN);
         let page = call_shared(&self.reader, &client, limit, client.query(query)).await?;
         *lock(&self.page_at) = Instant::now();
-        self.pages.on_answer(page.len());
+        self.pages.on_answer(kind, page.len());
         Ok(page)
     }
 

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use indelible::paxos::NodeId;
 use indelible::server::raise_file_limit;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value;
@@ -14,12 +15,16 @@ use tokio::time::sleep;
 
 use super::clients::PYTHON;
 use super::http_client::{ApiGateway, Http};
-use super::running;
+use super::{formatted, running};
+use crate::snapshots::behind_link;
 use crate::support::need::Need;
 use crate::support::{Run, TestCluster, command, test, test_if, until};
 
 /// The gateway's limit on streams, and its limit on lock waits.
 const LIMIT: u64 = 256;
+
+/// The gateway's limit on concurrent requests.
+const REQUESTS_MAX: u64 = 512;
 
 /// The pause before a client repeats a request.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -30,7 +35,12 @@ const RELEASED_CLIENT: &str =
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("api::isolation::a_client_keeps_its_lock_next_to_misbehaving_ones", misbehaving),
+        test("api::isolation::a_client_keeps_its_lock_next_to_misbehaving_ones", async || {
+            misbehaving(SharedGateway::start().await?).await
+        }),
+        test("api::isolation::a_client_keeps_its_lock_over_a_delayed_link", delayed_link),
+        test("api::isolation::a_stalled_leader_causes_no_rejected_renewal", stalled_leader),
+        test("api::isolation::pollers_of_large_events_block_no_lock_or_register", large_events),
         test_if(
             "api::isolation::the_python_client_of_0_7_waits_for_a_busy_lock",
             &[Need::Program(PYTHON)],
@@ -50,8 +60,7 @@ struct SharedGateway {
 }
 
 /// Fails if any request of the well-behaved client fails, or if it loses its lock.
-async fn misbehaving() -> Result<(), Failed> {
-    let shared = SharedGateway::start().await?;
+async fn misbehaving(shared: SharedGateway) -> Result<(), Failed> {
     let is_done = Cell::new(false);
     let behaving = async {
         while !is_done.get() {
@@ -69,6 +78,79 @@ async fn misbehaving() -> Result<(), Failed> {
         Ok(())
     };
     tokio::try_join!(behaving, misbehaving).map(drop)
+}
+
+/// Like [`misbehaving`], with a round trip of 40 ms between the gateway and the leader.
+async fn delayed_link() -> Result<(), Failed> {
+    let mut cluster = formatted("all", 1)?;
+    let _link = behind_link(&mut cluster, NodeId(0), (100 << 20, Duration::from_millis(20)))?;
+    cluster.up().await?;
+    misbehaving(SharedGateway::start_on(cluster).await?).await
+}
+
+/// Fails if writers or pollers can take the slots of renewals and releases, or if lock waiters can
+/// take more than three quarters of the other slots.
+async fn stalled_leader() -> Result<(), Failed> {
+    for (request, body, slots) in [
+        ("POST /v1/topics/pages/events", "1", REQUESTS_MAX),
+        ("GET /v1/topics/pages/events?last=1", "", REQUESTS_MAX),
+        ("PUT /v1/locks/index/holds/ID?ttl_ms=600000&wait_ms=8000", "", REQUESTS_MAX * 3 / 4),
+    ] {
+        let mut shared = SharedGateway::start().await?;
+        shared.cluster.expect_faults();
+        shared.cluster.stop(NodeId(0));
+        let is_rejected = Cell::new(false);
+        let worker = async |id: u64| -> Result<(), Failed> {
+            let request = request.replace("ID", &id.to_string());
+            loop {
+                if shared.crawler.send(&request, body).await?.status == 429 {
+                    is_rejected.set(true);
+                    sleep(PAUSE).await;
+                }
+            }
+        };
+        let holder = async {
+            until("the crawler is at its limit", async || Ok(is_rejected.get())).await?;
+            let requests = ["POST /v1/locks/payday/holds/1", "DELETE /v1/locks/other/holds/1"];
+            // An admitted request waits for the leader until it times out.
+            for answer in try_join_all(requests.map(|it| shared.payroll.call(it))).await? {
+                answer.fails("503 unavailable");
+            }
+            Ok(())
+        };
+        tokio::select! {
+            failed = try_join_all((0..slots + 20).map(worker)) => failed.map(drop),
+            result = holder => result,
+        }?;
+        shared.cluster.resume(NodeId(0));
+        let renewal = shared.payroll.retrying().call("POST /v1/locks/payday/holds/1").await?;
+        assert_eq!(renewal.ok(), shared.grant);
+    }
+    Ok(())
+}
+
+/// Fails if reads near the end of the log, which count as short, lose responses or cause other
+/// requests to fail when their events are large.
+async fn large_events() -> Result<(), Failed> {
+    let shared = SharedGateway::start().await?;
+    let event = format!("\"{}\"", "x".repeat(180 << 10));
+    for _ in 0..8 {
+        shared.crawler.publish("pages", &event).await?;
+    }
+    // Small responses make the gateway expect more of them.
+    for _ in 0..30 {
+        shared.crawler.call("GET /v1/topics/quiet/events?from=0").await?.ok();
+    }
+    let poller = async |_| {
+        let page = shared.crawler.call("GET /v1/topics/pages/events?from=0").await?.ok();
+        assert_eq!(page["events"][0]["data"].as_str().map(str::len), Some(180 << 10));
+        Ok::<_, Failed>(())
+    };
+    let holder = async {
+        shared.write_and_renew().await?;
+        shared.payroll.call("GET /v1/topics/salaries/last").await?.expect(200)
+    };
+    tokio::try_join!(try_join_all((0..64).map(poller)), holder).map(drop)
 }
 
 /// Fails if a request without a wait slot gets a status after which the client gives up.
@@ -107,8 +189,11 @@ with Client(sys.argv[1], secret="payroll", timeout=120) as client, client.lock("
 
 impl SharedGateway {
     async fn start() -> Result<SharedGateway, Failed> {
+        SharedGateway::start_on(running("all", 1).await?).await
+    }
+
+    async fn start_on(cluster: TestCluster) -> Result<SharedGateway, Failed> {
         raise_file_limit();
-        let cluster = running("all", 1).await?;
         cluster.expect_warnings(&["rejecting requests: too many"]);
         fs::write(cluster.path("tokens"), "payroll payroll\ncrawler crawler\n")?;
         let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;

@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 
 /// Puts a stopped node behind a link with this bandwidth and delay, for as long as the result
 /// lives.
-fn behind_link(
+pub(crate) fn behind_link(
     cluster: &mut TestCluster,
     node: NodeId,
     (bytes_per_second, delay): (u64, Duration),

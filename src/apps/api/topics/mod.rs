@@ -27,9 +27,8 @@ fn kind_of(query: &Query) -> QueryKind {
     match query {
         Query::Last { topics, .. } if is_one(&topics.0) => QueryKind::Item,
         Query::Last { .. } | Query::List { .. } => QueryKind::List,
-        Query::Read { .. } | Query::From { .. } | Query::Before { .. } | Query::Since { .. } => {
-            QueryKind::History
-        }
+        Query::Read { cursor, .. } => QueryKind::Forward(cursor.from.unwrap_or_default()),
+        Query::From { .. } | Query::Before { .. } | Query::Since { .. } => QueryKind::History,
     }
 }
 
@@ -72,6 +71,7 @@ impl From<Refusal> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::Slot;
     use crate::services::all::topics::Cursor;
 
     /// Fails if a scan of history counts as a short read, which lets readers of a quiet topic stall
@@ -86,7 +86,7 @@ mod tests {
             (last("a,b"), QueryKind::List),
             (last("a*"), QueryKind::List),
             (Query::List { topics: topics("*"), after: String::new() }, QueryKind::List),
-            (Query::Read { topics: topics("a"), cursor, limit: 1 }, QueryKind::History),
+            (Query::Read { topics: topics("a"), cursor, limit: 1 }, QueryKind::Forward(Slot(0))),
             (Query::From { topics: topics("a"), from: None, limit: 1 }, QueryKind::History),
             (Query::Before { topics: topics("a"), before: None, limit: 1 }, QueryKind::History),
             (Query::Since { time_ms: 0, search: None }, QueryKind::History),

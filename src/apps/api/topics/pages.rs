@@ -12,6 +12,7 @@ use super::super::budget::Reservation;
 use super::super::error::{Code, Error};
 use super::super::input::lossy;
 use super::super::lines::LIMIT_DEFAULT;
+use super::super::log_tail::Scan;
 use super::super::service::ServiceClient;
 use super::super::stream::{Batch, Feed, Item, Source};
 use super::ask;
@@ -111,7 +112,11 @@ pub(super) async fn read(
     limit: u32,
 ) -> Result<Filled, Error> {
     match ask(service, Query::Read { topics: topics.clone(), cursor, limit }).await {
-        Ok(Answer::Page(page)) => return Ok(Filled { page, is_of_released_node: false }),
+        Ok(Answer::Page(page)) => {
+            let is_at_limit = page.changes.len() >= limit as usize;
+            service.pages.on_scan(Scan { next: page.next, end: page.end, is_at_limit });
+            return Ok(Filled { page, is_of_released_node: false });
+        }
         Ok(_) => return Err(Error::unexpected()),
         Err(error) if error.error == Code::Unsupported => (),
         Err(error) => return Err(error),
