@@ -206,6 +206,8 @@ MEASURE_growth = $(BENCH) --bench growth -- $(SIZES)
 MEASURE_holds = $(SYSTEM_BENCH) api::many_holds::
 # Node memory use when all tables are full.
 MEASURE_memory = $(SYSTEM_BENCH) services::all::memory::
+# Throughput and lost locks when nodes with a CPU limit get up to ten times their capacity.
+MEASURE_overload = $(SYSTEM_BENCH) consensus::overload::
 # Comparison with Debian 13's etcd-server, zookeeper and nats-server (1 hour), or PART="tls disks".
 MEASURE_peers = $(BENCH) --bench peers -- $(PART)
 # Writes ten times --max-bytes to three nodes while killing nodes: RETAINED_MB=200.
@@ -227,7 +229,8 @@ MEASURE_topics = $(SYSTEM_BENCH) api::topics::
 MEASURE_transfer = $(BENCH) --bench transfer -- $(MEGABYTES)
 # How long clients wait during restarts, reconfigurations and, as root, partitions.
 MEASURE_waits = $(SYSTEM_BENCH) --skip services::all:: --skip web::gateway:: --skip api:: \
-	--skip snapshots::retention:: && $(TEST) --test system -- --test-threads 1 network::hosts::cuts::
+	--skip snapshots::retention:: --skip consensus::overload:: && \
+	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
 ## Sends random requests generated from the OpenAPI document (PyPI: schemathesis).
 api-schema: build

@@ -4,6 +4,7 @@ mod divergence;
 mod failover_pause;
 mod handovers;
 mod kills_in_turn;
+mod overload;
 mod random_kills;
 mod seeds;
 mod skipped_slots;
@@ -18,6 +19,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         failover_pause::tests(),
         handovers::tests(),
         kills_in_turn::tests(),
+        overload::tests(),
         random_kills::tests(),
         seeds::tests(),
         skipped_slots::tests(),
