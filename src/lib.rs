@@ -81,6 +81,7 @@
 //! | Run a node | [`Storage`], and [`server::run_member`] or [`Server`] |
 //! | Add or replace a member | [`server::join`], [`server::format_replacement`] |
 //! | Send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
+//! | Store values by key | [`services::kv::KvClient`] |
 //! | Acquire locks | [`services::lock::client::LockClient`] |
 //! | Encrypt connections | [`net::tls`] |
 //! | Recover from a lost majority | [`tools::backup::Stores`] |

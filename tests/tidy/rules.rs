@@ -78,8 +78,9 @@ const LAYERS: [(&str, u8); 35] = [
 ];
 
 /// The parts of services that run outside the replicas, and so may use sockets, files and clocks.
-const SERVICE_CLIENTS: [&str; 4] = [
+const SERVICE_CLIENTS: [&str; 5] = [
     "services/all/client",
+    "services/all/kv",
     "services/lock/client",
     "services/poll/client",
     "services/poll/supervisor",

@@ -27,6 +27,7 @@ pub(super) enum Code {
     Forbidden,
     NameTaken,
     NotFound,
+    NoKey,
     NoService,
     MethodNotAllowed,
     Timeout,
@@ -80,7 +81,7 @@ impl Code {
             Code::BadRequest | Code::Unsupported => StatusCode::BAD_REQUEST,
             Code::Unauthorized => StatusCode::UNAUTHORIZED,
             Code::Forbidden | Code::NameTaken => StatusCode::FORBIDDEN,
-            Code::NotFound | Code::NoService => StatusCode::NOT_FOUND,
+            Code::NotFound | Code::NoKey | Code::NoService => StatusCode::NOT_FOUND,
             Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Code::Timeout => StatusCode::REQUEST_TIMEOUT,
             Code::Busy | Code::BeyondEnd | Code::OtherLog | Code::OutOfSequence => {

@@ -96,9 +96,7 @@ impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = Error;
 
     async fn from_request(request: Request, _: &S) -> Result<Body, Error> {
-        let declared = request.headers().get(header::CONTENT_TYPE);
-        let declared = declared.map(|it| lossy(it.as_bytes()).to_ascii_lowercase());
-        let declared = declared.unwrap_or_default();
+        let declared = content_type(request.headers());
         let (kind, charset) = (Kind::of(request.headers(), &declared)?, Charset::of(&declared));
         Body::new(kind, charset, &read_body(request).await?)
     }
@@ -139,12 +137,27 @@ async fn read(request: Request) -> Result<Vec<u8>, Error> {
     Err(Code::TooLong.with(format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes")))
 }
 
+/// Returns the `Content-Type` header in lower case, or an empty string.
+fn content_type(headers: &HeaderMap) -> String {
+    let declared = headers.get(header::CONTENT_TYPE);
+    declared.map(|it| lossy(it.as_bytes()).to_ascii_lowercase()).unwrap_or_default()
+}
+
+pub(super) fn declares_json(headers: &HeaderMap) -> bool {
+    Kind::of(headers, &content_type(headers)) == Ok(Kind::Json)
+}
+
+pub(super) fn check_uncompressed(headers: &HeaderMap) -> Result<(), Error> {
+    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+        return Err(Code::UnsupportedType
+            .with("Content-Encoding is not supported; send the body uncompressed"));
+    }
+    Ok(())
+}
+
 impl Kind {
     fn of(headers: &HeaderMap, declared: &str) -> Result<Kind, Error> {
-        if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            return Err(Code::UnsupportedType
-                .with("Content-Encoding is not supported; send the body uncompressed"));
-        }
+        check_uncompressed(headers)?;
         match declared.split(';').next().unwrap_or_default().trim() {
             "application/json" => Ok(Kind::Json),
             other if other.starts_with("application/") && other.ends_with("+json") => {

@@ -1,8 +1,8 @@
-//! The HTTP API for topics, lines, locks and polls. `docs/http-api.md` is its manual.
+//! The HTTP API for keys, topics, lines, locks and polls. `docs/http-api.md` is its manual.
 //!
 //! | module | content |
 //! |---|---|
-//! | `topics`, `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
+//! | `kv`, `topics`, `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
 //! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
 //! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
 //! | `budget`, `page_window` | the memory that answers and streams share; the reads in flight |
@@ -33,6 +33,7 @@ mod error;
 mod hook;
 mod input;
 mod keys;
+mod kv;
 mod limit;
 mod lines;
 mod locks;
@@ -60,7 +61,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
+use axum::routing::{any, delete, get, post, put};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -192,6 +193,8 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
         Code::NotFound.with("no such route; see /v1/openapi.json for the available routes")
     };
     Router::new()
+        .route("/v1/kv/", any(kv::reject_empty_key))
+        .route("/v1/kv/{*key}", get(kv::get).put(kv::put).delete(kv::delete))
         .route("/v1/topics", get(topics::read::list))
         .route("/v1/topics/{names}", delete(topics::write::delete))
         .route("/v1/topics/{names}/events", get(topics::read::events).post(topics::write::append))
@@ -268,8 +271,8 @@ impl Gateway {
     }
 
     fn topics(&self) -> Result<&ServiceClient, Error> {
-        let why = "topics are not enabled; start the gateway with a cluster file that sets service \
-            = \"all\"";
+        let why = "keys and topics require a cluster that was created with the `all` service; \
+            create a new cluster, or migrate a chat cluster as described in docs/chat.md";
         self.topics.as_ref().ok_or_else(|| Code::NoService.with(why))
     }
 
@@ -281,8 +284,8 @@ impl Gateway {
 
 fn no_service(service: &str) -> Error {
     Code::NoService.with(format!(
-        "this gateway does not provide the {service} service; start the gateway with a cluster \
-         file that sets `service` to \"all\" or \"{service}\""
+        "this gateway does not provide the {service} service; connect the gateway to a cluster \
+         that was created with the `all` or `{service}` service"
     ))
 }
 

@@ -9,7 +9,7 @@ use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, Secur
 use utoipa::openapi::{self, Content, Ref, ResponseBuilder};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{Gateway, hook, lines, locks, polls, topics};
+use super::{Gateway, hook, kv, lines, locks, polls, topics};
 
 /// The error responses that any route may return.
 const ERRORS: [(&str, &str); 8] = [
@@ -21,8 +21,8 @@ const ERRORS: [(&str, &str); 8] = [
     ),
     (
         "404",
-        "The route, message or poll does not exist, or the gateway does not provide the requested \
-         service.",
+        "The route, key, message or poll does not exist, or the gateway does not provide the \
+         requested service.",
     ),
     ("408", "The request body was not received in time."),
     ("413", "The request body, a text field or a name is too long."),
@@ -42,8 +42,14 @@ const BODY_ERRORS: [(&str, &str); 2] = [
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Indelible", description = "A replicated log with topics, locks and polls."),
+    info(
+        title = "Indelible",
+        description = "A replicated log with keys, topics, locks and polls."
+    ),
     paths(
+        kv::put,
+        kv::get,
+        kv::delete,
         topics::write::append,
         topics::read::events,
         topics::read::last,

@@ -10,6 +10,7 @@
 //! | [`topics`] | the commands, queries, answers, archive entries and limits of topics |
 //! | [`deadline`] | commands that have no effect after a deadline |
 //! | [`client`] | typed calls to the room |
+//! | [`kv`] | the key-value client, which is built on topics |
 //!
 //! The first byte of a command, a query or an entry selects the service: see [`service_tag`]. The
 //! room also accepts the commands and queries of the chat service, and treats their sender as an
@@ -55,6 +56,7 @@
 pub(crate) mod client;
 pub(crate) mod deadline;
 pub(crate) mod fold;
+pub mod kv;
 mod machine;
 pub(crate) mod messages;
 pub(crate) mod moderation;

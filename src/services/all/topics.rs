@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::messages::IdempotencyKey;
 use super::{Actor, Reply};
 use crate::paxos::Slot;
-use crate::wire::codec;
 use crate::wire::service_tag::TOPIC;
+use crate::wire::{codec, frame};
 
 /// The limit of topics. From version 3 on, names that have few may exceed it by a fifth. So they
 /// may the limits of producers and of kept events.
@@ -25,6 +25,9 @@ pub(crate) const TOPICS_MAX: usize = 10_000;
 
 /// The limit of the size of all kept events.
 pub(crate) const KEPT_BYTES_MAX: usize = 4 << 20;
+
+/// The maximum size of an event's data: 190 KiB. A command also holds the names and conditions.
+pub(crate) const DATA_BYTES_MAX: usize = frame::BODY_BYTES_MAX - 2048;
 
 /// The maximum length of a topic's name.
 pub(crate) const NAME_BYTES_MAX: usize = 128;
@@ -114,8 +117,8 @@ pub(crate) enum Refusal {
     )]
     BadName,
     #[error(
-        "the cluster has reached its limit of {TOPICS_MAX} topics; delete unused topics with \
-         DELETE /v1/topics/NAME"
+        "the cluster has reached its limit of {TOPICS_MAX} topics and keys; delete unused ones \
+         with the `kv del` command or DELETE /v1/topics/NAME"
     )]
     TooManyTopics,
     #[error(
@@ -141,8 +144,8 @@ pub(crate) enum Refusal {
     )]
     TooManyProducers,
     #[error(
-        "the cluster has reached its limit of {} MiB for events written with `keep`; delete topics \
-         that contain them, or omit `keep`",
+        "the cluster has reached its limit of {} MiB for the values of keys and events written \
+         with `keep`; delete unused keys or topics",
         KEPT_BYTES_MAX >> 20
     )]
     TooMuchKept,

@@ -223,13 +223,7 @@ async fn last_page(
     let mut bytes = 0;
     let mut next = u64::MAX;
     for _ in 0..QUERIES_MAX {
-        let query = Query::Last { topics: topics.clone(), after: after.take().unwrap_or_default() };
-        let answer = ask(service, query).await.map_err(|error| match error.error {
-            Code::Unsupported => {
-                Code::Unsupported.with("this route requires release 0.5.0 or later on all members")
-            }
-            _ => error,
-        });
+        let answer = ask_last(service, topics.clone(), after.take().unwrap_or_default()).await;
         let Answer::Last { events, has_more, end } = answer? else {
             return Err(Error::unexpected());
         };
@@ -248,6 +242,20 @@ async fn last_page(
     let log = service.log_name().await?.to_string();
     let headers = [("indelible-log", log.clone())];
     Ok((headers, reservation.json(LastEvents { events: page, after, next, log })?).into_response())
+}
+
+/// Sends one query for the latest events of the topics whose names sort after `after`.
+pub(in super::super) async fn ask_last(
+    service: &ServiceClient,
+    topics: Selection,
+    after: String,
+) -> Result<Answer, Error> {
+    ask(service, Query::Last { topics, after }).await.map_err(|error| match error.error {
+        Code::Unsupported => {
+            Code::Unsupported.with("this route requires release 0.5.0 or later on all members")
+        }
+        _ => error,
+    })
 }
 
 /// List the topics that the caller may read

@@ -21,12 +21,13 @@ use super::super::service::ServiceClient;
 use super::super::unused::{NoBody, NoConditions};
 use super::super::{Gateway, deadline, digest};
 use crate::paxos::Slot;
-use crate::services::all::topics::{self, Action, Command, Data, Once, ProducerId, Refusal, Write};
+use crate::services::all::topics::{
+    self, Action, Command, DATA_BYTES_MAX, Data, Once, ProducerId, Refusal, Write,
+};
 use crate::services::all::{self, Reply};
-use crate::wire::frame;
 
-/// The maximum size of an event's data: 190 KiB. A command also holds the names and conditions.
-const DATA_BYTES_MAX: usize = frame::BODY_BYTES_MAX - 2048;
+/// The response header with the slot of a write or a value.
+pub(in super::super) const SLOT_HEADER: &str = "indelible-slot";
 
 /// The maximum nesting of JSON. Common parsers fail at 128 levels, and with them every consumer.
 const DEPTH_MAX: usize = 100;
@@ -60,11 +61,11 @@ pub(in super::super) struct AppendParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct Conditions {
-    /// Delete only if the topic's latest event is in this slot. With `none`, succeed only if the
-    /// topic has no events.
+    /// Apply the request only if the latest event or value is in this slot. With `none`, apply it
+    /// only if the topic or key does not exist.
     #[param(pattern = "^([0-9]{1,19}|none)$")]
     if_last: Option<String>,
-    /// Delete only if this lock is currently held with the fencing token in `token`.
+    /// Apply the request only if this lock is currently held with the fencing token in `token`.
     #[param(min_length = 1)]
     lock: Option<String>,
     /// The fencing token for `lock`.
@@ -163,10 +164,21 @@ pub(in super::super) async fn delete(
     _: NoBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     topics::check_name(&topic)?;
+    delete_topic(&gateway, &caller, topic, &conditions, key).await
+}
+
+/// Deletes a topic whose name is valid, if the caller has permission.
+pub(in super::super) async fn delete_topic(
+    gateway: &Gateway,
+    caller: &Caller,
+    topic: String,
+    conditions: &Conditions,
+    key: Key,
+) -> Result<(StatusCode, HeaderMap), Error> {
     caller.may(Access::Write, Area::Topic(&topic))?;
     caller.may(Access::Read, Area::Topic(&topic))?;
     let service = gateway.topics()?;
-    let write = conditions.write(&gateway, &caller, key, topic, Action::Delete)?;
+    let write = conditions.write(gateway, caller, key, topic, Action::Delete)?;
     let has_only_key =
         matches!(write, Write { once: Some(Once::Key(_)), if_last: None, fence: None, .. });
     let slot = match send(service, write.clone()).await {
@@ -176,13 +188,21 @@ pub(in super::super) async fn delete(
         }
         sent => sent?,
     };
+    Ok(no_content(service, slot).await)
+}
+
+/// Returns the empty response to a write that took effect in this slot.
+pub(in super::super) async fn no_content(
+    service: &ServiceClient,
+    slot: Slot,
+) -> (StatusCode, HeaderMap) {
     let mut headers = service.log_headers().await;
-    headers.insert("indelible-slot", HeaderValue::from(slot.0));
-    Ok((StatusCode::NO_CONTENT, headers))
+    headers.insert(SLOT_HEADER, HeaderValue::from(slot.0));
+    (StatusCode::NO_CONTENT, headers)
 }
 
 /// Sends a write, and returns the slot in which it has taken effect. A refusal becomes an error.
-async fn send(service: &ServiceClient, write: Write) -> Result<Slot, Error> {
+pub(in super::super) async fn send(service: &ServiceClient, write: Write) -> Result<Slot, Error> {
     // A late copy could outlive its key, or delete a new topic of the same name.
     let needs_deadline = write.once.is_some() || write.action == Action::Delete;
     let command = Command::from(write).encode();
@@ -210,7 +230,7 @@ async fn send(service: &ServiceClient, write: Write) -> Result<Slot, Error> {
 
 impl Conditions {
     /// Checks the conditions, and returns a write with them.
-    fn write(
+    pub(in super::super) fn write(
         &self,
         gateway: &Gateway,
         caller: &Caller,
@@ -272,8 +292,7 @@ fn data(Body { kind, text, .. }: Body) -> Result<Data, Error> {
         Some(Ok(_)) => (true, text.trim()),
         // Consumers would take an object with a typing error for a text.
         Some(Err(why)) if kind == Kind::Json || text.trim_start().starts_with('{') => {
-            let why = format!("invalid JSON: {why}; to send plain text, use text/plain");
-            return Err(Code::BadRequest.with(why));
+            return Err(invalid_json(&why));
         }
         _ => (false, text.trim_end_matches('\n')),
     };
@@ -288,12 +307,23 @@ fn data(Body { kind, text, .. }: Body) -> Result<Data, Error> {
         );
         return Err(Code::TooLong.with(why));
     }
-    if is_json && depth(data) > DEPTH_MAX {
-        return Err(
-            Code::BadRequest.with(format!("the JSON is nested more than {DEPTH_MAX} levels deep"))
-        );
+    if is_json {
+        check_depth(data)?;
     }
     Ok(Data { is_json, bytes: Bytes::copy_from_slice(data.as_bytes()) })
+}
+
+pub(in super::super) fn invalid_json(why: &serde_json::Error) -> Error {
+    Code::BadRequest.with(format!("invalid JSON: {why}; to send plain text, use text/plain"))
+}
+
+/// Rejects valid JSON that is nested too deeply.
+pub(in super::super) fn check_depth(json: &str) -> Result<(), Error> {
+    if depth(json) > DEPTH_MAX {
+        let why = format!("the JSON is nested more than {DEPTH_MAX} levels deep");
+        return Err(Code::BadRequest.with(why));
+    }
+    Ok(())
 }
 
 /// Returns the deepest nesting of valid JSON.

@@ -1,0 +1,177 @@
+//! The key-value routes. A key is a topic, so they share conditions, permissions and sending with
+//! the topic routes. Unlike an event, a value is never trimmed or converted.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequest, Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::de::IgnoredAny;
+use utoipa::IntoParams;
+
+use super::Gateway;
+use super::budget::Reservation;
+use super::caller::Caller;
+use super::error::{Code, Error};
+use super::input::{self, NoParams, Params, Segments};
+use super::keys::Key as IdempotencyKey;
+use super::rights::{Access, Area};
+use super::service::ServiceClient;
+use super::topics::read::ask_last;
+use super::topics::write::{self, Conditions, SLOT_HEADER};
+use super::unused::{NoBody, NoConditions};
+use crate::services::all::topics::{Action, Answer, Data, Selection};
+use crate::services::kv::{self, KeyValue};
+
+/// The path of a key.
+#[derive(serde::Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct KeyPath {
+    /// The key. Slashes need no escaping. A key must not have an empty, `.` or `..` segment.
+    #[param(pattern = "^[A-Za-z0-9._:/-]{1,128}$", example = "color")]
+    key: String,
+}
+
+/// A request body that is a valid value.
+pub(super) struct ValueBody(Data);
+
+/// Store a value
+///
+/// The body is any UTF-8 text of up to 190 KiB, and is stored exactly as sent. The value is text
+/// unless the content type declares JSON. Retention never removes a key's current value.
+#[utoipa::path(
+    put, path = "/v1/kv/{key}", operation_id = "put_key",
+    params(KeyPath, Conditions, IdempotencyKey),
+    request_body(content((String = "text/plain"), (serde_json::Value = "application/json"))),
+    responses(
+        (status = 204, description = "The value is stored on disk on a majority of the members.",
+            headers(("Indelible-Slot" = u64, description = "The value's log position (slot)."))),
+        (status = 409, body = Error,
+            description = "`seq` is not the producer's next sequence number."),
+        (status = 412, body = Error, description = "The `if_last` or `lock` condition failed."),
+        (status = 422, body = Error,
+            description = "The idempotency key or `seq` was already used for a different write."),
+    )
+)]
+pub(super) async fn put(
+    State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
+    Segments(KeyPath { key }): Segments<KeyPath>,
+    Params(conditions): Params<Conditions>,
+    _: NoConditions,
+    idempotency_key: IdempotencyKey,
+    ValueBody(data): ValueBody,
+) -> Result<(StatusCode, HeaderMap), Error> {
+    kv::check_key(&key).map_err(invalid_input)?;
+    caller.may(Access::Write, Area::Topic(&key))?;
+    let service = gateway.topics()?;
+    let command = conditions.write(&gateway, &caller, idempotency_key, key, Action::Keep(data))?;
+    let slot = write::send(service, command).await?;
+    Ok(write::no_content(service, slot).await)
+}
+
+/// Read a value
+///
+/// The read reflects every write that was acknowledged before the request. If the key does not
+/// exist, the response is 404 with the error code `no_key`.
+#[utoipa::path(
+    get, path = "/v1/kv/{key}", operation_id = "get_key", params(KeyPath),
+    responses(
+        (status = 200, description = "The value, exactly as it was stored.",
+            content((String = "text/plain"), (serde_json::Value = "application/json")),
+            headers(("Indelible-Slot" = u64, description = "The value's log position (slot). Pass \
+                it as `if_last` for compare-and-set."))),
+    )
+)]
+pub(super) async fn get(
+    State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
+    Segments(KeyPath { key }): Segments<KeyPath>,
+    _: Params<NoParams>,
+    _: NoBody,
+) -> Result<Response, Error> {
+    kv::check_key(&key).map_err(invalid_input)?;
+    caller.may(Access::Read, Area::Topic(&key))?;
+    let service = gateway.topics()?;
+    gateway.budget.read(|reservation| read_value(service, &key, reservation)).await
+}
+
+async fn read_value(
+    service: &ServiceClient,
+    key: &str,
+    reservation: Reservation,
+) -> Result<Response, Error> {
+    let topics = Selection(vec![key.to_owned()]);
+    let Answer::Last { mut events, .. } = ask_last(service, topics, String::new()).await? else {
+        return Err(Error::unexpected());
+    };
+    let Some((slot, event)) = events.pop() else {
+        return Err(Code::NoKey.with(format!("key {key:?} does not exist")));
+    };
+    let KeyValue { value, is_json, .. } = KeyValue::new(slot, event);
+    // With any other type, a browser could run a stored value as a page of this origin.
+    let content_type = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))];
+    let slot_header = [(SLOT_HEADER, HeaderValue::from(slot.0))];
+    Ok((headers, slot_header, reservation.attach(value.into_bytes())?).into_response())
+}
+
+/// Delete a key
+///
+/// Keys and topics share one namespace, so this also deletes the whole history of a topic with this
+/// name. The token needs both read and write permission for the key.
+#[utoipa::path(
+    delete, path = "/v1/kv/{key}", operation_id = "delete_key",
+    params(KeyPath, Conditions, IdempotencyKey),
+    responses(
+        (status = 204, description = "The key was deleted, or did not exist.",
+            headers(("Indelible-Slot" = u64, description = "The deletion's log position (slot)."))),
+        (status = 409, body = Error,
+            description = "`seq` is not the producer's next sequence number."),
+        (status = 412, body = Error, description = "The `if_last` or `lock` condition failed."),
+        (status = 422, body = Error,
+            description = "The idempotency key or `seq` was already used for a different write."),
+    )
+)]
+pub(super) async fn delete(
+    State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
+    Segments(KeyPath { key }): Segments<KeyPath>,
+    Params(conditions): Params<Conditions>,
+    _: NoConditions,
+    idempotency_key: IdempotencyKey,
+    _: NoBody,
+) -> Result<(StatusCode, HeaderMap), Error> {
+    kv::check_key(&key).map_err(invalid_input)?;
+    write::delete_topic(&gateway, &caller, key, &conditions, idempotency_key).await
+}
+
+/// Rejects a path without a key. The default response, 404, would look like a missing key.
+pub(super) async fn reject_empty_key() -> Error {
+    Code::BadRequest.with("the key is empty; use /v1/kv/KEY, or list keys with GET /v1/topics")
+}
+
+impl<S: Send + Sync> FromRequest<S> for ValueBody {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, _: &S) -> Result<ValueBody, Error> {
+        input::check_uncompressed(request.headers())?;
+        let is_json = input::declares_json(request.headers());
+        let bytes = input::read_body(request).await.map_err(|error| match error.error {
+            // The limit on values is lower than the limit on bodies, which this error reports.
+            Code::TooLong => invalid_input(kv::Error::ValueTooLarge),
+            _ => error,
+        })?;
+        let text = kv::check_value(&bytes).map_err(invalid_input)?;
+        if is_json {
+            serde_json::from_str::<IgnoredAny>(text).map_err(|why| write::invalid_json(&why))?;
+            write::check_depth(text)?;
+        }
+        Ok(ValueBody(Data { is_json, bytes: bytes.into() }))
+    }
+}
+
+fn invalid_input(error: kv::Error) -> Error {
+    let code = if error == kv::Error::ValueTooLarge { Code::TooLong } else { Code::BadRequest };
+    code.with(error.to_string())
+}

@@ -1,0 +1,99 @@
+//! The errors of key-value requests.
+
+use std::time::Duration;
+
+use super::VALUE_BYTES_MAX;
+use crate::client::{self, Refused};
+use crate::paxos::Slot;
+use crate::services::all::topics::{NAME_BYTES_MAX, Refusal};
+
+/// The reason why a key-value request failed. A missing key is not an error.
+///
+/// Check [`Error::may_have_been_applied`] before you repeat a write.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The key is invalid.
+    #[error(
+        "invalid key {0:?}: a key must consist of 1 to {NAME_BYTES_MAX} ASCII letters, digits and \
+         ._:/- characters, and must not have an empty, `.` or `..` segment before or after a slash"
+    )]
+    InvalidKey(String),
+    /// The prefix is invalid.
+    #[error(
+        "invalid prefix {0:?}: a prefix must consist of at most {NAME_BYTES_MAX} ASCII letters, \
+         digits and ._:/- characters, without a wildcard"
+    )]
+    InvalidPrefix(String),
+    /// The value exceeds [`VALUE_BYTES_MAX`].
+    #[error("the value exceeds the limit of {} KiB", VALUE_BYTES_MAX >> 10)]
+    ValueTooLarge,
+    /// The value is not UTF-8 text.
+    #[error("the value is not valid UTF-8; encode binary data as base64")]
+    NotUtf8,
+    /// The cluster with this name does not run the `all` service.
+    #[error(
+        "cluster {0:?} cannot store keys because it was not created with the `all` service; to \
+         create such a cluster, pass `--service all` to the `local` command with a new directory"
+    )]
+    NoService(String),
+    /// The write's [`Condition`](super::Condition) was false.
+    #[error("the condition failed because the key {}", describe_state(*last_slot))]
+    #[non_exhaustive]
+    Conflict {
+        /// The slot of the current value, or `None` if the key does not exist.
+        last_slot: Option<Slot>,
+    },
+    /// The cluster has reached its limit on the number of keys and topics.
+    #[error("{}", Refusal::TooManyTopics)]
+    TooManyKeys,
+    /// The cluster has reached its limit on the total size of all values.
+    #[error("{}", Refusal::TooMuchKept)]
+    TotalSizeExceeded,
+    /// The cluster has not finished upgrading to a release that supports keys.
+    #[error(
+        "keys require release 0.5.0 or later; upgrade all members and make sure that they are \
+         running"
+    )]
+    Unsupported,
+    /// A member rejected the client, for example because only admins may write.
+    #[error("{}", .0.cause)]
+    Rejected(Refused),
+    /// No response arrived within this time.
+    #[error("no quorum responded within {}", humantime::format_duration(*.0))]
+    TimedOut(Duration),
+    /// The session cannot be used, or the cluster is out of disk space.
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    /// The response has an unexpected format.
+    #[error("cannot decode the cluster's response; run the same release on clients and nodes")]
+    Unreadable,
+}
+
+impl Error {
+    /// Whether the write that failed with this error may have been applied, or may still be.
+    #[must_use]
+    pub fn may_have_been_applied(&self) -> bool {
+        match self {
+            Error::Client(error) => error.may_have_been_applied(),
+            // A different member may have accepted the write before this one rejected the client.
+            Error::Rejected(_) | Error::TimedOut(_) | Error::Unreadable => true,
+            Error::InvalidKey(_)
+            | Error::InvalidPrefix(_)
+            | Error::ValueTooLarge
+            | Error::NotUtf8
+            | Error::NoService(_)
+            | Error::Conflict { .. }
+            | Error::TooManyKeys
+            | Error::TotalSizeExceeded
+            | Error::Unsupported => false,
+        }
+    }
+}
+
+fn describe_state(last_slot: Option<Slot>) -> String {
+    match last_slot {
+        Some(slot) => format!("was last written in slot {slot}"),
+        None => "does not exist".to_owned(),
+    }
+}

@@ -1,0 +1,68 @@
+//! Key-value storage on a cluster that runs the `all` service. Start with [`KvClient`].
+//!
+//! A key is a topic, and its value is the topic's latest event, which retention keeps. Keys and
+//! topics therefore share one namespace. `docs/kv.md` is the manual.
+
+mod client;
+mod error;
+mod watch;
+
+pub use client::{Condition, KvClient};
+pub use error::Error;
+pub use watch::{Change, Watch};
+
+use super::topics::{self, Event, Selection};
+use crate::paxos::Slot;
+
+/// The maximum size of a value in bytes: 190 KiB.
+pub const VALUE_BYTES_MAX: usize = topics::DATA_BYTES_MAX;
+
+/// A key with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyValue {
+    /// The key.
+    pub key: String,
+    /// The value, exactly as it was stored.
+    pub value: String,
+    /// Whether the value was stored as JSON through the HTTP API. `value` is then the JSON text.
+    pub is_json: bool,
+    /// The log position of the write that stored the value, for [`Condition::LastSlot`].
+    pub slot: Slot,
+}
+
+impl KeyValue {
+    pub(crate) fn new(slot: Slot, Event { topic, data, .. }: Event) -> KeyValue {
+        // Every client writes UTF-8, but the nodes do not enforce it.
+        let value = String::from_utf8(data.bytes.into())
+            .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+        KeyValue { key: topic, value, is_json: data.is_json, slot }
+    }
+}
+
+/// Checks that a key is a topic name that can appear unescaped in a URL path.
+pub(crate) fn check_key(key: &str) -> Result<(), Error> {
+    // Proxies and HTTP clients normalize these segments, so a request would reach a different key.
+    let is_rewritten = |segment| matches!(segment, "" | "." | "..");
+    if topics::check_name(key).is_err() || key.split('/').any(is_rewritten) {
+        return Err(Error::InvalidKey(key.to_owned()));
+    }
+    Ok(())
+}
+
+/// Checks the size and the encoding of a value, and returns it as text.
+pub(crate) fn check_value(value: &[u8]) -> Result<&str, Error> {
+    // The size comes first, because a reader that stops at the limit may have split a character.
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(Error::ValueTooLarge);
+    }
+    str::from_utf8(value).map_err(|_| Error::NotUtf8)
+}
+
+/// Selects the keys that start with a prefix, which may be empty.
+fn select_prefix(prefix: &str) -> Result<Selection, Error> {
+    if !prefix.is_empty() && topics::check_name(prefix).is_err() {
+        return Err(Error::InvalidPrefix(prefix.to_owned()));
+    }
+    Ok(Selection(vec![format!("{prefix}*")]))
+}
