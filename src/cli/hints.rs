@@ -43,6 +43,9 @@ fn for_command(word: &str) -> Option<&'static str> {
         "client" => {
             "the client commands are chat, lock and poll; for example, `indelible chat -f FILE`"
         }
+        "put" | "set" => "to store a value, run `indelible kv put -f FILE KEY VALUE`",
+        "get" => "to read a value, run `indelible kv get -f FILE KEY`",
+        "del" => "to delete a key, run `indelible kv del -f FILE KEY`",
         "test" => "`indelible grade DIR` runs test cases",
         _ => return None,
     })
@@ -120,6 +123,11 @@ mod tests {
     fn wrong_guesses_get_a_hint() {
         let cases = [
             ("server --id 0", "indelible node"),
+            ("put color blue", "indelible kv put"),
+            ("set color blue", "indelible kv put"),
+            ("kv set color blue", "indelible kv put"),
+            ("get color", "indelible kv get"),
+            ("del color", "indelible kv del"),
             ("start", "indelible local"),
             ("client", "indelible chat"),
             ("local room -f 2", "--f N"),

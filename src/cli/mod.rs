@@ -6,7 +6,7 @@
 //! | `node` | commands that create or run members: `format`, `node`, `join`, `replace`, `local` |
 //! | `admin` | `status`, `members`, `remove`, `handover`, `link`, `certs`, `backup`, `restore` |
 //! | `check` | `audit`, `verify`, `inspect` |
-//! | `chat`, `lock`, `poll` | the clients of the services, with their terminals and signals |
+//! | `kv`, `chat`, `lock`, `poll` | the clients of the services, with their terminals and signals |
 //! | `apps` | `web`, `demo`, `master`, `grade`, `replay`, `sim`, `bench` |
 //! | `manual` | `completions` and `man`, generated from the help |
 //! | `overview` | the groups of commands in `--help` |
@@ -25,6 +25,7 @@ mod chat;
 mod check;
 mod common;
 mod hints;
+mod kv;
 mod lock;
 mod manual;
 mod node;
@@ -111,6 +112,8 @@ enum Command {
     Backup(admin::backup::BackupArgs),
     #[command(about = "Create a member's store from a backup")]
     Restore(admin::backup::RestoreArgs),
+    #[command(about = "Store, read and watch values by key")]
+    Kv(kv::KvArgs),
     #[command(about = "Send messages to the chat room, or print its log")]
     Chat(chat::ChatArgs),
     #[command(about = "Serve the web UI and the HTTP API")]
@@ -241,6 +244,7 @@ fn dispatch(
         Command::Join(args) => node::join::run(&args),
         Command::Remove(args) => admin::remove::run(&args, matches),
         Command::Certs(args) => admin::certs::run(&args),
+        Command::Kv(args) => kv::run(&args),
         Command::Chat(args) => chat::run(args),
         Command::Web(args) => apps::web::run(&args),
         Command::Lock(args) => lock::run(args),

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// The headings in `--help`, each with its commands.
 const GROUPS: [(&str, &[&str]); 4] = [
-    ("Use", &["local", "chat", "web", "lock", "unlock", "poll", "completions"]),
+    ("Use", &["local", "kv", "chat", "web", "lock", "unlock", "poll", "completions"]),
     ("Learn", &["demo", "replay", "link", "master", "grade"]),
     (
         "Operate",

@@ -1,0 +1,173 @@
+//! `indelible kv`: the arguments of the key-value commands. `commands` implements them.
+
+mod commands;
+
+use std::ffi::OsString;
+
+use clap::builder::ArgPredicate;
+use clap::{Arg, Subcommand};
+
+use super::common::exit::Failure;
+use super::common::remote::RemoteArgs;
+use crate::paxos::Slot;
+use crate::services::all;
+use crate::services::kv::Condition;
+
+/// Store, read and watch values by key.
+///
+/// A value is any UTF-8 text of up to 190 KiB. A key consists of up to 128 ASCII letters, digits
+/// and ._:/- characters, as in app/db/host. The cluster must run the `all` service, but needs no
+/// gateway. With TLS, `put` and `del` require an admin's certificate.
+///
+/// Keys and event topics share one namespace: `list` also shows topics, and `del` deletes a topic's
+/// whole history.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible kv put -f team app/db/host db1
+  indelible kv put -f team app/config < config.yaml
+  indelible kv get -f team app/db/host
+  indelible kv watch -f team app/")]
+pub(super) struct KvArgs {
+    #[command(subcommand)]
+    command: KvCommand,
+}
+
+#[derive(Subcommand)]
+enum KvCommand {
+    #[command(about = "Store a value under a key")]
+    Put(PutArgs),
+    #[command(about = "Print the value of a key")]
+    Get(GetArgs),
+    #[command(about = "Delete a key, or a topic with its whole history")]
+    Del(DelArgs),
+    #[command(about = "List keys and topics", alias = "ls")]
+    List(ListArgs),
+    #[command(about = "Print the current values, and then each change")]
+    Watch(WatchArgs),
+}
+
+/// Store a value under a key.
+///
+/// The value is stored exactly as given, including any trailing newline. The write is applied only
+/// once, even if the leader fails. Nothing is printed unless you pass --json.
+///
+/// Exit status: 1 if the --if-last condition is false; 69 if the cluster did not respond, in which
+/// case the write may or may not have been applied.
+#[derive(clap::Args)]
+struct PutArgs {
+    /// Key to write
+    key: String,
+    /// UTF-8 text to store. If omitted, the value is read from standard input. If the value starts
+    /// with a dash, put -- before it
+    #[arg(allow_negative_numbers = true)]
+    value: Option<OsString>,
+    #[command(flatten)]
+    condition: ConditionArgs,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Print the value of a key.
+///
+/// The value is printed exactly as it was stored. Only on a terminal, a newline is added and
+/// control characters are escaped. With --json, the output includes the slot for --if-last.
+///
+/// Exit status: 1 if the key does not exist; 69 if the cluster did not respond.
+#[derive(clap::Args)]
+struct GetArgs {
+    /// Key to read
+    key: String,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Delete a key, or a topic with its whole history.
+///
+/// Keys and event topics share one namespace, so if KEY is a topic, all of its events are deleted.
+/// Deleting a key that does not exist succeeds.
+///
+/// Exit status: 1 if the --if-last condition is false; 69 if the cluster did not respond, in which
+/// case the key may or may not have been deleted.
+#[derive(clap::Args)]
+struct DelArgs {
+    /// Key to delete
+    key: String,
+    #[command(flatten)]
+    condition: ConditionArgs,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// List keys and topics.
+///
+/// Prints one key per line, in sorted order. Keys and event topics share one namespace, so the list
+/// includes topics.
+#[derive(clap::Args)]
+struct ListArgs {
+    /// List only the keys that start with this text
+    prefix: Option<String>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Print the current values, and then each change.
+///
+/// Each line is `put KEY VALUE` or `del KEY`. Newlines and other control characters in a value are
+/// printed as `\u{..}`; use --json to get the exact text.
+///
+/// Once started, `watch` continues through leader failures and outages. If retention removes
+/// changes before they are received, it skips to the current state and prints the differences.
+#[derive(clap::Args)]
+struct WatchArgs {
+    /// Watch only the keys that start with this text
+    prefix: Option<String>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(clap::Args)]
+struct ConditionArgs {
+    /// Compare-and-set: write only if the current value has this slot (log position), as shown by
+    /// `get --json`. With `none`, write only if the key does not exist
+    #[arg(long, env = "INDELIBLE_IF_LAST", value_name = "SLOT|none")]
+    #[arg(value_parser = parse_condition)]
+    if_last: Option<Condition>,
+}
+
+#[derive(clap::Args)]
+#[command(mut_arg("service", default_to_all))]
+struct CommonArgs {
+    /// Print one JSON object per line
+    #[arg(long, env = "INDELIBLE_JSON")]
+    json: bool,
+    /// Exit with status 69 after this long without a response from a quorum
+    #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "15s", value_name = "DUR")]
+    connect_timeout: humantime::Duration,
+    #[command(flatten)]
+    cluster: RemoteArgs,
+}
+
+pub(super) fn run(args: &KvArgs) -> Result<(), Failure> {
+    match &args.command {
+        KvCommand::Put(args) => commands::put(args),
+        KvCommand::Get(args) => commands::get(args),
+        KvCommand::Del(args) => commands::delete(args),
+        KvCommand::List(args) => commands::list(args),
+        KvCommand::Watch(args) => commands::watch(args),
+    }
+}
+
+/// Makes `all` the default service of a cluster that is given by its addresses.
+fn default_to_all(service: Arg) -> Arg {
+    let address_flags = ["replicas", "peer"];
+    service.default_value_ifs(address_flags.map(|flag| (flag, ArgPredicate::IsPresent, all::NAME)))
+}
+
+fn parse_condition(text: &str) -> Result<Condition, &'static str> {
+    match text.parse() {
+        Ok(slot) => Ok(Condition::LastSlot(Slot(slot))),
+        Err(_) if text.eq_ignore_ascii_case("none") => Ok(Condition::Missing),
+        Err(_) => Err("expected a slot number or `none`"),
+    }
+}
