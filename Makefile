@@ -204,6 +204,8 @@ MEASURE_failover = $(SYSTEM_BENCH) consensus::failover_pause::
 MEASURE_growth = $(BENCH) --bench growth -- $(SIZES)
 # 10,000 lock holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
 MEASURE_holds = $(SYSTEM_BENCH) api::many_holds::
+# `kv` compared with `etcdctl`, and the key routes with the topic routes (needs etcd).
+MEASURE_kv = $(SYSTEM_BENCH) api::kv::rates::
 # Node memory use when all tables are full.
 MEASURE_memory = $(SYSTEM_BENCH) services::all::memory::
 # Throughput and lost locks when nodes with a CPU limit get up to ten times their capacity.

@@ -10,6 +10,7 @@ mod examples;
 mod gaps;
 pub(crate) mod http_client;
 mod isolation;
+mod kv;
 mod limits;
 mod line_rates;
 mod locks;
@@ -129,6 +130,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             clients::event_source,
         ),
     ];
+    tests.extend(kv::tests());
     tests.extend(python::tests());
     tests.extend(released::tests());
     tests.extend(comparison::tests());
@@ -233,10 +235,11 @@ async fn bad_calls() -> Result<(), Failed> {
 
     let document = http.call("GET /v1/openapi.json").await?.ok();
     let paths = document["paths"].as_object().ok_or("no paths")?;
-    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 13));
+    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 14));
     assert_eq!(document["servers"], json!([{ "url": ".." }]));
     for (path, item) in paths {
-        for method in ["get", "put", "post", "delete", "patch"] {
+        // PUT comes first, because it creates the key that GET reads.
+        for method in ["put", "get", "post", "delete", "patch"] {
             let request = format!("{} {}", method.to_uppercase(), path.replace(['{', '}'], ""));
             let answer = http.call(&request).await?;
             if item[method].is_null() {
@@ -420,7 +423,10 @@ async fn single_services() -> Result<(), Failed> {
     let http = &gateway.http;
     http.key("k").send("POST /v1/lines", "hi").await?.fails("400 unsupported");
     http.send("POST /v1/lines", "a\nb").await?.fails("400 bad_request");
-    http.call("GET /v1/locks").await?.fails("404 no_service");
+    for request in ["GET /v1/locks", "GET /v1/kv/a"] {
+        // Advice to edit `service` in the cluster file would stop all nodes.
+        assert!(http.call(request).await?.fails("404 no_service").contains("was created with"));
+    }
     let slot = http.append("one").await?;
     let mut stream = http.follow("?from=0").await?;
     let line = json!({ "slot": slot, "sender": "api", "text": "one", "time_ms": null });

@@ -58,7 +58,7 @@ pub(super) fn benchmark() -> Trial {
     })
 }
 
-fn verdict(what: &str, ratio: f64, goal: f64) -> String {
+pub(super) fn verdict(what: &str, ratio: f64, goal: f64) -> String {
     let verdict = if ratio >= goal { "met" } else { "missed" };
     format!("{what}: ratio {ratio:.2}; the goal of {goal} is {verdict}\n")
 }

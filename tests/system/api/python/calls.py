@@ -3,7 +3,6 @@
 Each function's description names the bugs that fail it.
 """
 
-import doctest
 import io
 import itertools
 import logging
@@ -391,15 +390,7 @@ def compare_and_set() -> None:
     assert history("register") == [1, 2]
 
 
-def first_example() -> None:
-    """An example in the manual whose calls fail, or return different values than it shows."""
-    url = GATEWAY.replace("//", "//app:secret@")
-    session = from_manual(">>> ", "pycon").replace("http://127.0.0.1:7081", url)
-    example = doctest.DocTestParser().get_doctest(session, {}, "python.md", None, None)
-    assert not doctest.DocTestRunner(verbose=False).run(example).failed
-
-
 # The first check forks, so no other may have left threads before it.
 run(producers, lost_answers, unknown_outcomes, refusals, following, gaps, watching_pages)
 run(limits, locking, working, short_lives, foreign_answers, proxy_variables, mistakes)
-run(compare_and_set, first_example)
+run(compare_and_set)

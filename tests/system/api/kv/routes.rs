@@ -1,0 +1,134 @@
+//! `/v1/kv/KEY`: content types, invalid requests, conditions and permissions.
+
+use std::fs;
+
+use libtest_mimic::{Failed, Trial};
+use serde_json::json;
+
+use super::kv;
+use crate::api::http_client::{Answer, ApiGateway};
+use crate::api::running;
+use crate::support::{Run, test};
+
+const JSON: &str = "Content-Type: application/json";
+
+pub(super) fn tests() -> Vec<Trial> {
+    vec![
+        test("api::kv::values_are_text_unless_declared_as_json", content_types),
+        test("api::kv::invalid_requests_store_nothing", invalid_requests),
+        test("api::kv::routes_check_conditions_and_deduplicate_retries", conditions),
+        test("api::kv::routes_check_topic_permissions", permissions),
+    ]
+}
+
+fn slot_of(response: Answer) -> Result<u64, Failed> {
+    let slot = response.head.lines().find_map(|line| line.strip_prefix("indelible-slot: "));
+    Ok(slot.ok_or_else(|| format!("{response:?}"))?.parse()?)
+}
+
+/// Fails if a writer can choose the served type, or if a value is unreadable as a topic's event.
+async fn content_types() -> Result<(), Failed> {
+    const TEXT: &str = "text/plain; charset=utf-8";
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    for (declared, value, served, event_data) in [
+        ("application/json", " [1.50,\r\n2]\n", "application/json", json!([1.5, 2])),
+        ("text/html", "<b>hi</b>", TEXT, json!("<b>hi</b>")),
+        ("application/octet-stream", "{}", TEXT, json!("{}")),
+        ("text/plain", "", TEXT, json!("")),
+    ] {
+        let writer = http.with(&format!("Content-Type: {declared}"));
+        writer.send("PUT /v1/kv/a/b", value).await?.expect(204)?;
+        let response = http.call("GET /v1/kv/a%2Fb").await?;
+        assert!(response.head.contains(&format!("content-type: {served}\r")), "{response:?}");
+        assert_eq!(response.body, value);
+        let last = http.call("GET /v1/topics/a%2Fb/last").await?.ok();
+        assert_eq!(last["events"][0]["data"], event_data);
+    }
+
+    http.publish("orders", r#"{"id":17}"#).await?;
+    assert_eq!(http.call("GET /v1/kv/orders").await?.ok(), json!({ "id": 17 }));
+    assert_eq!(kv(&cluster, "list").run()?.success()?, "a/b\norders\n");
+    http.call("DELETE /v1/kv/orders").await?.expect(204)?;
+    assert!(http.events("orders").await?.is_empty());
+    Ok(())
+}
+
+/// Fails if an invalid key or value is accepted, or if the rules for keys also restrict topics.
+async fn invalid_requests() -> Result<(), Failed> {
+    const BAD: &str = "400 bad_request";
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let long_key = "k".repeat(129);
+    for key in ["", "/a", "a/", "a//b", ".", "a/../b", "%2E%2E", "a*", "a,b", "%ff", &long_key] {
+        for method in ["PUT", "GET", "DELETE"] {
+            let response = http.call(&format!("{method} /v1/kv/{key}")).await?;
+            assert_eq!(response.error(), BAD, "{method} {key}");
+        }
+    }
+    let deep_json = "[".repeat(101) + &"]".repeat(101);
+    let huge = vec![b'x'; 2 << 20];
+    let cases: [(&str, &[u8], &str, &str); 7] = [
+        ("Content-Type: text/plain; charset=latin1", b"caf\xe9", BAD, "base64"),
+        ("Content-Type: text/plain", &huge[..=190 << 10], "413 too_long", "190 KiB"),
+        ("Content-Type: text/plain", &huge, "413 too_long", "190 KiB"),
+        ("Content-Encoding: gzip", b"1", "415 unsupported_type", "uncompressed"),
+        ("If-None-Match: *", b"1", BAD, "if_last"),
+        (JSON, b"{a", BAD, "invalid JSON"),
+        (JSON, deep_json.as_bytes(), BAD, "nested"),
+    ];
+    for (header, body, error, cause) in cases {
+        let message = http.with(header).send("PUT /v1/kv/a", body).await?.fails(error);
+        assert!(message.contains(cause), "{header}: {message}");
+    }
+    http.call("PUT /v1/kv/a?cas=0").await?.fails(BAD);
+    assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], json!([]));
+
+    http.call("PUT /v1/kv/.a/...").await?.expect(204)?;
+    http.publish("a%2F%2F..", "1").await.map(drop)
+}
+
+/// Fails if a route ignores a condition, an idempotency key or a sequence number.
+async fn conditions() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let create = async || slot_of(http.key("k").send("PUT /v1/kv/a?if_last=none", "1").await?);
+    let slot = create().await?;
+    assert_eq!(create().await?, slot);
+    for method in ["PUT", "DELETE"] {
+        let request = |query| format!("{method} /v1/kv/a?{query}");
+        http.call(&request("if_last=none")).await?.fails("412 not_last");
+        http.call(&request("lock=door&token=1")).await?.fails("412 not_held");
+        http.call(&request("producer=p&seq=2")).await?.fails("409 out_of_sequence");
+        http.key("k").call(&request("")).await?.fails("422 key_reused");
+    }
+    assert_eq!(slot_of(http.call("GET /v1/kv/a").await?)?, slot);
+    assert!(slot_of(http.call(&format!("DELETE /v1/kv/a?if_last={slot}")).await?)? > slot);
+    http.call("GET /v1/kv/a").await?.fails("404 no_key");
+    http.call("DELETE /v1/kv/a").await?.expect(204).map(drop)
+}
+
+/// Fails if the routes bypass the permissions of a token.
+async fn permissions() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let tokens = "w writer write\nr reader read\no other topic:other/*\na app topic:app/*\n";
+    fs::write(cluster.path("tokens"), tokens)?;
+    let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
+    for (secret, statuses) in [
+        ("writer", [204, 403, 403]),
+        ("reader", [403, 200, 403]),
+        ("other", [403, 403, 403]),
+        ("unknown", [401, 401, 401]),
+        ("app", [204, 200, 204]),
+    ] {
+        let http = gateway.http.bearer(secret);
+        for (method, status) in ["PUT", "GET", "DELETE"].into_iter().zip(statuses) {
+            let response = http.call(&format!("{method} /v1/kv/app/a")).await?;
+            assert_eq!(response.status, status, "{method} as {secret}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+"""Checks `put` and `get`, which older gateways do not support."""
+
+import doctest
+
+from indelible import Conflict, Error, LockLost, Unavailable
+from support import GATEWAY, Proxy, client, from_manual, history, proxied, raises, run
+
+
+def conditions() -> None:
+    """Fails if `put` ignores `if_last` or `fence`, or if `delete` misses a key with slashes."""
+    slot = client.put("app/a", "1", if_last="none")
+    with raises(Conflict):
+        client.put("app/a", "2", if_last="none")
+    with client.lock("door", ttl=60) as hold:
+        client.put("app/a", "3", if_last=slot, fence=hold)
+    with raises(LockLost):
+        client.put("app/a", "4", fence=hold)
+    assert client.get("app/a") == client.last("app/a").data == "3"
+    client.delete("app/a")
+    assert client.get("app/a") is None
+
+
+def lost_response() -> None:
+    """Fails if a retried `put` is applied twice."""
+    responses = iter([False])
+    with proxied(lambda _: next(responses, True)) as lossy:
+        lossy.put("once", "1")
+    assert history("once") == ["1"]
+
+
+def invalid_arguments() -> None:
+    """Fails if httpx rewrites an invalid key to a valid one, or if a value is converted."""
+    for key in "", "a/../b", "./a", "a/", "a?b", "a#b", "a*", "a,b", "a\n", None:
+        with raises(ValueError):
+            client.put(key, "1")
+        with raises(ValueError):
+            client.get(key)
+    for value in 7, None, b"bytes", "\udce9", "x" * (190 * 1024 + 1):
+        with raises(ValueError):
+            client.put("a", value)
+
+
+def foreign_responses() -> None:
+    """Fails if an older gateway, a proxy or an outage looks like a missing key or a value."""
+    with proxied() as behind_proxy:
+        for status, body, code in [
+            (404, '{"error":"not_found","message":"no such route"}', "not_found"),
+            (404, "Not Found", "no_gateway"),
+            (200, "Please log in", "no_gateway"),
+        ]:
+            Proxy.refusal = lambda *_, response=(status, body): response
+            with raises(Error) as caught:
+                behind_proxy.get("a")
+            assert caught.error.code == code
+        Proxy.refusal = lambda *_: (503, "")
+        with raises(Unavailable):
+            behind_proxy.get("a", timeout=0.2)
+
+
+def first_example() -> None:
+    """An example in the manual whose calls fail, or return different values than it shows."""
+    url = GATEWAY.replace("//", "//app:secret@")
+    session = from_manual(">>> ", "pycon").replace("http://127.0.0.1:7081", url)
+    example = doctest.DocTestParser().get_doctest(session, {}, "python.md", None, None)
+    assert not doctest.DocTestRunner(verbose=False).run(example).failed
+
+
+run(conditions, lost_response, invalid_arguments, foreign_responses, first_example)
