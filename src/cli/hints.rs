@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
 use super::common::paths::CLUSTER_FILE;
-use super::common::shell::quote_os;
+use super::common::shell::{self, quote_os};
 
 /// Replaces clap's spelling suggestion with a specific hint, if there is one for this line.
 pub(super) fn add(error: &mut Error, program: &Command, line: &[OsString]) {
@@ -27,7 +27,8 @@ pub(super) fn add(error: &mut Error, program: &Command, line: &[OsString]) {
         }
         _ => for_command(word).map(str::to_owned),
     };
-    let Some(hint) = hint else { return };
+    let (Some(hint), Some(path)) = (hint, line.first()) else { return };
+    let hint = shell::with_program(&hint, &shell::program_started_as(path));
     error.remove(ContextKind::SuggestedSubcommand);
     error.remove(ContextKind::SuggestedArg);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(hint)]));
@@ -80,7 +81,10 @@ fn for_argument(command: &Command, word: &str) -> Option<String> {
         return Some(format!("pass the cluster file with a flag: -f {}", quote_os(path)));
     }
     let hint = match command.get_name() {
-        "chat" => "`chat` reads messages from standard input: echo hello | indelible chat -f FILE",
+        "chat" => {
+            let example = format!("echo hello | {} chat -f FILE", shell::program());
+            return Some(format!("`chat` reads messages from standard input: {example}"));
+        }
         "lock" => {
             "separate multiple locks with commas (NAME,NAME), and put -- before the command to run"
         }

@@ -10,6 +10,8 @@ pub mod escape;
 pub(crate) mod holes;
 pub(crate) mod search;
 #[cfg(feature = "cli")]
+pub(crate) mod shell;
+#[cfg(feature = "cli")]
 pub(crate) mod terminal;
 
 use std::fs::File;

@@ -8,6 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::shell::quote_os;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::cluster::{Cluster, RENUMBER};
@@ -291,7 +292,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         restored.begin
     ))?;
     if !restored.suspended.is_off() {
-        let file = args.cluster.file().map_or("FILE".into(), Path::to_string_lossy);
+        let file = args.cluster.file().map_or("FILE".into(), quote_os);
         logging::print(&format!(
             "indelible: the backup's retention policy ({}) is suspended so that all restored \
              history can be read. To resume truncating old history, run `indelible retention -f \

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::shell::quote_os;
 use crate::cli::write_line;
 use crate::cluster::{Access, Cluster, is_name};
 use crate::net::tls::{Certificate, Expiry, describe_expiry};
@@ -165,7 +166,7 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     }
     let outdated = folder.outdated_clients();
     if !outdated.is_empty() {
-        let (names, out) = (outdated.join(" "), out.display());
+        let (names, out) = (outdated.join(" "), quote_os(out));
         tracing::warn!(
             "some client certificates are out of date; run `indelible certs client {names} --out \
              {out}`"

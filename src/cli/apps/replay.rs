@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::apps::replay::{from_script, traces};
 use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::shell::quote_os;
 use crate::cli::common::volume;
 use crate::text;
 use crate::tools::local::journal::{Journal, shortened};
@@ -178,7 +179,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
         let way = match (args.seed, &args.scene) {
             (Some(seed), _) => command(seed, args.nodes),
             (None, Some(scene)) => {
-                format!("indelible replay --scene {} > mine.html", scene.display())
+                format!("indelible replay --scene {} > mine.html", quote_os(scene))
             }
             (None, None) if !args.trace.is_empty() => {
                 "indelible replay --trace FILE.. > run.html".to_owned()

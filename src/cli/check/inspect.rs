@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths;
+use crate::cli::common::shell::quote_os;
 use crate::node::{self, Pace};
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let storage = paths::read_store(&args.store)?;
     let service = table::of_store(&storage.wal.identity().cluster, storage.wal.service());
     let service = service.map_err(|unknown| {
-        let store = args.store.display();
+        let store = quote_os(&args.store);
         let advice = format!(
             "Run `indelible audit --no-replay {store}` to see the promised ballot and the log \
              slots in this store"

@@ -13,7 +13,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::environment::is_given;
 use super::exit::{Failure, Status};
-use super::{given_id, home};
+use super::{given_id, home, name_mismatch};
 use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
 use crate::services::table::{self, ServiceSpec};
@@ -165,6 +165,9 @@ impl ClusterArgs {
     pub(crate) fn given(&self, default: Service) -> Result<Cluster, Failure> {
         let cluster = self.named()?;
         let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
+        if by_flags {
+            name_mismatch::enable_advice();
+        }
         let cluster = match self.service {
             None if by_flags => {
                 Cluster { service: default, election: default.election(), ..cluster }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use super::logging;
+use super::{logging, name_mismatch};
 use crate::cluster;
 use crate::net::tls;
 use crate::node;
@@ -162,8 +162,12 @@ impl Failure {
 
     pub(crate) fn report(&self) -> ExitCode {
         if let Some(reason) = &self.line {
+            let reason = match name_mismatch::advice(reason) {
+                Some(advice) => format!("{reason}. {advice}"),
+                None => reason.clone(),
+            };
             // With `lock -E 0`, a busy lock is an expected outcome.
-            logging::print_failure(reason, self.code != 0);
+            logging::print_failure(&reason, self.code != 0);
         }
         ExitCode::from(self.code)
     }

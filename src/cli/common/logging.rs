@@ -17,6 +17,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::exit::{Failure, Status};
+use super::shell;
 use crate::storage::disk::hook;
 use crate::storage::disk::stderr::{self, Priority};
 use crate::storage::wal;
@@ -73,7 +74,7 @@ pub(crate) fn flush() {
 /// a slow reader.
 pub(crate) fn print(line: &str) {
     match format() {
-        Format::Text => stderr::write(format!("{line}\n").as_bytes()),
+        Format::Text => stderr::write(pasteable(&format!("{line}\n")).as_bytes()),
         Format::Json => {
             print_json(Priority::Info, line.strip_prefix("indelible: ").unwrap_or(line))
         }
@@ -85,7 +86,10 @@ pub(crate) fn print(line: &str) {
 pub(crate) fn print_warning(warning: &str) {
     match format() {
         Format::Text => {
-            stderr::write_as(Priority::Warning, &format!("indelible: warning: {warning}\n"));
+            stderr::write_as(
+                Priority::Warning,
+                &pasteable(&format!("indelible: warning: {warning}\n")),
+            );
         }
         Format::Json => print_json(Priority::Warning, warning),
     }
@@ -96,9 +100,14 @@ pub(crate) fn print_warning(warning: &str) {
 pub(crate) fn print_failure(reason: &str, is_error: bool) {
     let priority = if is_error { Priority::Error } else { Priority::Info };
     match format() {
-        Format::Text => stderr::write_as(priority, &format!("indelible: {reason}\n")),
+        Format::Text => stderr::write_as(priority, &pasteable(&format!("indelible: {reason}\n"))),
         Format::Json => print_json(priority, reason),
     }
+}
+
+/// Adapts the commands that a message suggests, so that they work without `indelible` on the PATH.
+fn pasteable(message: &str) -> String {
+    shell::with_program(message, shell::program())
 }
 
 /// Writes a message as a JSON log line, bypassing the log filter.
@@ -139,7 +148,10 @@ impl MakeWriter<'_> for LogWriter {
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(line);
+        let mut text = String::from_utf8_lossy(line);
+        if format() == Format::Text {
+            text = pasteable(&text).into();
+        }
         stderr::write_as(self.0, &escape_line(&text, format(), FIELD.get()));
         Ok(line.len())
     }

@@ -10,10 +10,12 @@ pub(super) mod home;
 pub(super) mod levels;
 pub(super) mod logging;
 pub(super) mod message_loss;
+mod name_mismatch;
 pub(super) mod paths;
 pub(super) mod remote;
 pub(super) mod row;
-pub(super) mod shell;
 pub(super) mod table;
 pub(super) mod unanswered;
 pub(super) mod volume;
+
+pub(super) use crate::text::shell;

@@ -278,7 +278,7 @@ pub(super) fn explain_lease(
         } else {
             format!("{lock} {flags}")
         };
-        lines.push_str(&format!("\n  indelible unlock {words}"));
+        lines.push_str(&format!("\n  {} unlock {words}", shell::program()));
     }
     logging::print(&lines);
 }

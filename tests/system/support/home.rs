@@ -8,6 +8,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use super::PROGRAM;
+
 /// The variables that locate the Rust toolchain, and their defaults in the user's home.
 const TOOLCHAIN: [(&str, &str); 2] = [("CARGO_HOME", ".cargo"), ("RUSTUP_HOME", ".rustup")];
 
@@ -35,6 +37,10 @@ impl Home {
             if let (None, Some(real_home)) = (std::env::var_os(name), std::env::home_dir()) {
                 command.env(name, real_home.join(folder));
             }
+        }
+        // This user has installed the binary, so suggested commands begin with `indelible`.
+        if let (Some(directory), Ok(path)) = (Path::new(*PROGRAM).parent(), std::env::var("PATH")) {
+            command.env("PATH", format!("{}:{path}", directory.display()));
         }
         command.env("HOME", self.path())
     }
