@@ -27,9 +27,9 @@ use super::membership::{disowned, joining, leadership_transfer};
 use super::node_thread::NodeThread;
 use super::output::log_file::LogFile;
 use super::output::log_writer::LogWriter;
-use super::output::slow_methods;
 use super::output::slow_snapshots::SlowSnapshots;
 use super::output::trace_file::{Annotator, TraceFile};
+use super::output::{slow_methods, unreachable_peers};
 use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
 use super::transport::incoming::Identity;
@@ -73,6 +73,7 @@ pub(super) struct Running {
     _id_agreement: Option<AbortOnDropHandle<()>>,
     _id_file: Option<IdFile>,
     _vote_request: Option<AbortOnDropHandle<()>>,
+    _peer_warning: AbortOnDropHandle<()>,
     shared: Shared,
     thread: NodeThread,
     _space_watch: Option<disk_space::Running>,
@@ -206,6 +207,7 @@ impl Running {
         if let Some(meter) = meter {
             meter.watch_callers(&shared.limits, &shared.refusals);
         }
+        let peer_warning = tokio::spawn(unreachable_peers::warn(Arc::clone(&shared.peers)));
         Ok(Running {
             accepting: Box::pin(accept_all(port, shared.clone())),
             log_writer,
@@ -214,6 +216,7 @@ impl Running {
             _id_agreement: id_agreement,
             _id_file: id_file,
             _vote_request: vote_request,
+            _peer_warning: AbortOnDropHandle::new(peer_warning),
             shared,
             thread,
             _space_watch: space_watch,

@@ -1,6 +1,7 @@
 //! `indelible local`: a whole cluster on this machine, in one folder.
 
 pub(crate) mod commit;
+mod exit_reason;
 mod gateway;
 mod recording;
 mod revival;
@@ -22,10 +23,10 @@ use crate::cli::apps::replay::RunPage;
 use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths::{self, CLUSTER_FILE, store};
-use crate::cli::common::shell::quote_os;
+use crate::cli::common::shell::{self, quote_os};
 use crate::cli::common::{address, given_id, logging, volume};
 use crate::cli::write_line;
-use crate::client::{self, admin};
+use crate::client::{self, LinkError, admin};
 use crate::cluster::{Cluster, ELECTION_RANGE, MEMBERS_MAX, Member};
 use crate::paxos::NodeId;
 use crate::server::transport::listener;
@@ -123,6 +124,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for the status of a member whose store is in another folder.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum wait for the members to start. Members that take longer are assumed to be recovering.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Interval between checks whether any member runs that another process has started.
 const RESTARTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -155,7 +159,12 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         };
         let mut nodes = start_all(args, &cluster, &file)?;
         let terminal_closed = gateway.terminal_closed()?;
-        introduce(args, &cluster, &file, &gateway)?;
+        let instructions = instructions(args, &cluster, &file, &gateway);
+        let supervising = async {
+            wait_for_start(&cluster, &mut nodes).await;
+            announce(args, &cluster, &mut nodes, &instructions).await?;
+            watch(args, &cluster, &mut nodes, &mut journal).await
+        };
         let ending = CancellationToken::new();
         let watching = async {
             let _ends_the_gateway = ending.drop_guard_ref();
@@ -163,7 +172,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
                 biased;
                 _ = interrupted => Ok(()),
                 Some(()) = terminal_closed => Ok(()),
-                failed = watch(args, &cluster, &mut nodes, &mut journal) => failed,
+                failed = supervising => failed,
             }
         };
         let (outcome, ()) = tokio::join!(watching, gateway.serve(&cluster, &ending));
@@ -207,26 +216,71 @@ fn start_all(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<Nodes, 
     Ok(nodes)
 }
 
-/// Prints how to use the cluster, and how to stop it.
-fn introduce(
+/// Waits until each member has either responded or exited.
+async fn wait_for_start(cluster: &Cluster, nodes: &mut Nodes) {
+    let waiting = async {
+        for (member, (_, process)) in cluster.nodes.iter().zip(nodes) {
+            while process.is_alive() && !responds(cluster, member).await {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    };
+    let _still_starting = timeout(START_TIMEOUT, waiting).await;
+}
+
+/// Whether a member has loaded its store. Only then does it accept or reject a request.
+async fn responds(cluster: &Cluster, member: &Member) -> bool {
+    let member = std::slice::from_ref(member);
+    let answers = admin::ask_all(cluster, member, admin::TIMEOUT, admin::status).await;
+    !answers.iter().any(|answer| answer.as_ref().is_err_and(LinkError::is_silence))
+}
+
+/// Prints the instructions if a majority has started. Fails if no member is running.
+async fn announce(
     args: &LocalArgs,
     cluster: &Cluster,
-    file: &Path,
-    gateway: &Gateway,
+    nodes: &mut Nodes,
+    instructions: &str,
 ) -> Result<(), Failure> {
-    if let Some(line) = no_failover(cluster) {
-        tracing::warn!("{line}. For a new cluster, pass --witness instead of --members 2");
+    let exited = nodes.iter_mut().filter_map(|(_, process)| process.ended()).count();
+    let started = nodes.len() - exited;
+    if started >= cluster.quorum() {
+        if let Some(line) = no_failover(cluster) {
+            tracing::warn!("{line}. For a new cluster, pass --witness instead of --members 2");
+        }
+        return write_line(instructions);
     }
+    // A minority keeps running, because the user may repair and restart the other members.
+    if is_any_running(&args.dir, cluster).await {
+        return write_line(&format!(
+            "Only {started} of {} nodes started, and the cluster needs {}. Press Ctrl-C to stop.",
+            nodes.len(),
+            cluster.quorum()
+        ));
+    }
+    for (id, process) in nodes {
+        exit_reason::print(*id, process, &log(&args.dir, *id));
+    }
+    let line =
+        format!("all members have exited at startup; their logs are in {}", args.dir.display());
+    Err(Failure::new(Status::Unavailable, line))
+}
+
+/// Returns the lines that explain how to use the cluster, and how to stop it.
+fn instructions(args: &LocalArgs, cluster: &Cluster, file: &Path, gateway: &Gateway) -> String {
+    let program = shell::program();
     let client = table::of(cluster).example.replace("FILE", &quote_os(file));
-    write_line(&format!("In another terminal, run: {client}"))?;
-    gateway.lines().try_for_each(|line| write_line(&line))?;
+    let client = client.replacen("indelible", program, 1);
+    let mut lines = vec![format!("In another terminal, run: {client}")];
+    lines.extend(gateway.lines());
     // Gateway flags (such as the join code) and node flags are not saved: users must repeat them.
     let has_flags = args.restart_delay.is_some() || args.shared_flags().next().is_some();
     let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),
-        false => format!("`indelible local {}`", quote_os(&args.dir)),
+        false => format!("`{program} local {}`", quote_os(&args.dir)),
     };
-    write_line(&format!("Ctrl-C stops the cluster. {again} starts it again."))
+    lines.push(format!("Ctrl-C stops the cluster. {again} starts it again."));
+    lines.join("\n")
 }
 
 /// Reads an existing cluster file, and checks that the creation flags do not contradict it.
@@ -461,6 +515,7 @@ fn report(
     id: u16,
     mut process: Process,
 ) -> Result<(), Failure> {
+    exit_reason::print(id, &mut process, &log(&args.dir, id));
     let flags = args.flags_of(cluster, id)?;
     let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &quote_os(flag));
     let start = match revival::replicas(cluster).any(|node| node.0 == id) {
@@ -471,9 +526,10 @@ fn report(
     let ended = process.ended().map_or_else(String::new, |status| format!(" ({status})"));
     let (store, file) = (quote_os(store(dir, id)), quote_os(dir.join(CLUSTER_FILE)));
     write_line(&format!(
-        "node {id} exited{ended}; its log is {}. {start}, run this in another terminal: indelible \
+        "node {id} exited{ended}; its log is {}. {start}, run this in another terminal: {} \
          node -f {file} --id {id} --store {store}{flags}",
-        log(dir, id).display()
+        log(dir, id).display(),
+        shell::program()
     ))
 }
 

@@ -10,6 +10,7 @@ mod replace_lost;
 pub(super) mod revive;
 mod runner;
 pub(super) mod signals;
+mod startup_report;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::init::check_founds_nothing;
 use super::revive::Own;
 use super::signals::{self, Hangups};
+use super::startup_report::StartupReport;
 use super::{Commit, RunArgs, check_log_file, no_failover};
 use crate::apps::replay::texts;
 use crate::cli::common::exit::{Failure, Status};
@@ -206,7 +207,14 @@ impl<'a> Runner<'a> {
         // Each node flips a different bit, so that no two nodes reach the same wrong state.
         let flip = self.args.corrupt_at.map(|at| Flip { at: Slot(at), bit: (node.0 % 8) as u8 });
         let machine = Flipped::new((table::of(cluster).machine)(), flip);
-        let server = self.server(&storage);
+        let report = StartupReport::new(node, &storage.wal);
+        let server = self.server(&storage, report.is_some());
+        let reporting = async {
+            if let Some(report) = report {
+                report.print(&self.monitor.meter).await;
+            }
+            std::future::pending().await
+        };
         let beside = async {
             match supervision {
                 Some(supervision) => supervisor::run(cluster, supervision).await,
@@ -216,12 +224,13 @@ impl<'a> Runner<'a> {
         tokio::select! {
             ended = server.run(storage, machine, self.monitor.stopping.cancelled()) => ended?,
             () = beside => unreachable!("the supervisor never ends"),
+            () = reporting => unreachable!("the node keeps running after the report"),
         }
         self.own.record_stop();
         Ok(())
     }
 
-    fn server(&self, storage: &Storage<Store, DiskArchive>) -> Server<'a> {
+    fn server(&self, storage: &Storage<Store, DiskArchive>, has_report: bool) -> Server<'a> {
         let args = self.args;
         let service = table::of(self.own.cluster);
         let line_of = service.line_of;
@@ -241,7 +250,7 @@ impl<'a> Runner<'a> {
             },
             ..server::Options::of(storage)
         };
-        let is_watched = args.http.is_some() || monitoring::is_under_systemd();
+        let is_watched = has_report || args.http.is_some() || monitoring::is_under_systemd();
         Server::new(self.own.cluster, options)
             .configuration(self.configuration)
             .clients_per_address(args.clients_per_address)

@@ -102,7 +102,12 @@ impl Peers {
         if std::mem::replace(seen, changes) == changes {
             return None;
         }
-        Some(self.all().iter().map(|(node, peer)| (*node, peer.outgoing.clone())).collect())
+        Some(self.outgoing())
+    }
+
+    /// Returns all outgoing connections.
+    pub(crate) fn outgoing(&self) -> Vec<(NodeId, Outgoing)> {
+        self.all().iter().map(|(node, peer)| (*node, peer.outgoing.clone())).collect()
     }
 
     fn connect(&self, node: NodeId) -> Peer {

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use crate::net::http::{self, Limits};
 use crate::net::tls::Tls;
 use crate::paxos::NodeId;
-use crate::server::Meter;
+use crate::server::{Meter, Stats};
 
 const LOG_TARGET: &str = "indelible::monitoring";
 
@@ -102,6 +102,11 @@ impl Monitor {
 #[must_use]
 pub fn is_under_systemd() -> bool {
     systemd::is_enabled()
+}
+
+/// Whether a node with these statistics can serve clients.
+pub(crate) fn is_ready(stats: &Stats) -> bool {
+    health::readiness(Some(stats), false).iter().all(|check| check.is_ok)
 }
 
 fn routes(monitor: Monitor) -> Router {

@@ -16,3 +16,4 @@ pub(super) mod slow_methods;
 pub(super) mod slow_snapshots;
 pub(super) mod status_log;
 pub(super) mod trace_file;
+pub(super) mod unreachable_peers;

@@ -53,7 +53,7 @@ pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpList
     if !is_loopback_only(address, &resolved) {
         // Addresses that other machines can reach come first.
         let (near, far): (Vec<_>, Vec<_>) = resolved.iter().partition(|it| it.ip().is_loopback());
-        return bind_first(address, far.into_iter().chain(near));
+        return bind_first(address, far.into_iter().chain(near)).map_err(suggest_listen_flag);
     }
     let (candidate, port) = (resolved[0].ip(), resolved[0].port());
     if !are_others {
@@ -71,6 +71,21 @@ pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpList
     );
     let all = [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
     bind_first(address, all)
+}
+
+/// Adds the remedy to the error for a member address that this machine does not have.
+fn suggest_listen_flag(error: Error) -> Error {
+    match error {
+        Error::Other(address, cause) if cause.kind() == io::ErrorKind::AddrNotAvailable => {
+            let port = address.rsplit(':').next().unwrap_or_default();
+            let message = format!(
+                "{cause}. This machine does not have that address. Check the node ID and the \
+                 address; behind NAT or in a container, pass --listen 0.0.0.0:{port}"
+            );
+            Error::Other(address, io::Error::new(cause.kind(), message))
+        }
+        other => other,
+    }
 }
 
 /// Whether this host name resolves only to addresses that no other machine can reach.

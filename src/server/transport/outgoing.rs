@@ -88,6 +88,20 @@ struct Outbox {
     /// The connection and its protocol. Without a connection, messages are lost.
     connection: Option<(FrameQueue, u16)>,
     dropper: Dropper,
+    first_contact: FirstContact,
+}
+
+/// The outcome of the attempts to connect to a peer for the first time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FirstContact {
+    /// The first attempt is still in progress.
+    Pending,
+    /// All attempts have failed. The fields describe the latest one.
+    Failed {
+        address: String,
+        error: String,
+    },
+    Succeeded,
 }
 
 impl Outgoing {
@@ -96,7 +110,12 @@ impl Outgoing {
     #[must_use]
     pub fn start(peer: Member, me: Identity, dropper: Dropper, book: Arc<AddressBook>) -> Outgoing {
         let (held, end) = mpsc::channel(1);
-        let outbox = Outbox { traffic: Traffic::default(), connection: None, dropper };
+        let outbox = Outbox {
+            traffic: Traffic::default(),
+            connection: None,
+            dropper,
+            first_contact: FirstContact::Pending,
+        };
         let (wake_writer, nudge) = (Notify::new(), Notify::new());
         let shared = Arc::new(Shared { outbox: Mutex::new(outbox), wake_writer, nudge });
         let dialler = Dialler {
@@ -156,6 +175,10 @@ impl Outgoing {
             is_encrypted: connection.is_some_and(|(frames, _)| frames.is_encrypted()),
             ..outbox.traffic
         }
+    }
+
+    pub(crate) fn first_contact(&self) -> FirstContact {
+        self.shared.outbox().first_contact.clone()
     }
 
     /// Whether `self` and `other` are handles of the same connection.
@@ -257,6 +280,7 @@ impl Dialler {
             match self.connect().await {
                 Some(Ok(Answer::Welcome(stream, protocol, found))) => {
                     wait = BACKOFF.0;
+                    self.shared.outbox().first_contact = FirstContact::Succeeded;
                     self.logged = None;
                     self.stranger = None;
                     self.book.record_connection(self.peer.id, stream.socket());
@@ -310,7 +334,16 @@ impl Dialler {
         self.peer.address = listed.unwrap_or_else(|| self.reported_address.clone());
     }
 
+    fn record_failure(&self, reason: &str) {
+        let (address, error) = (self.peer.address.clone(), readable(reason));
+        let mut outbox = self.shared.outbox();
+        if outbox.first_contact != FirstContact::Succeeded {
+            outbox.first_contact = FirstContact::Failed { address, error };
+        }
+    }
+
     fn log_failure(&mut self, reason: String) {
+        self.record_failure(&reason);
         if self.logged.as_ref() != Some(&reason) {
             tracing::info!(
                 target: LOG_TARGET,
@@ -322,6 +355,7 @@ impl Dialler {
 
     /// Warns once of each stranger, also if attempts at another address come in between.
     fn warn_of_stranger(&mut self, why: String) {
+        self.record_failure("not a member of this cluster");
         if self.stranger.as_ref() != Some(&why) {
             tracing::warn!(
                 target: LOG_TARGET,

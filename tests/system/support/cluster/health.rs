@@ -37,6 +37,7 @@ const ALWAYS_EXPECTED: &[&str] = &[
     "connection closed: Connection reset by peer",
     "is not reading its responses",
     // A member starts late, or joins.
+    "cannot reach any peer",
     "waiting to catch up as a learner",
     "catching up as a learner",
     "this node is recovering from data loss",
