@@ -11,7 +11,6 @@ mod process_group;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,8 +41,8 @@ const OUTPUT_MARGIN_BYTES: usize = 1 << 20;
 /// A test case is a pair of files: NAME.test contains the commands, and NAME.sol the expected
 /// output. Put both in one directory, or in tests/NAME.test and solutions/NAME.sol. For each case,
 /// `grade` runs the command line in the file COMMAND, or `indelible master` if the current
-/// directory has no such file. It warns about lines that the master would ignore. After each case,
-/// it kills every process that the case started.
+/// directory has no such file. It warns about lines that the master would ignore, unless you pass
+/// `--log error`. After each case, it kills every process that the case started.
 ///
 /// Prints one line per case with the verdict (`pass`, `lines` or `FAIL`) and the elapsed time.
 /// `lines` means that the output has the expected set of lines, which the course's grader accepts:
@@ -212,8 +211,10 @@ fn scripts_at(path: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn read_case(script: &Path) -> Result<Case, Failure> {
     let solution = solution_of(script)?;
     let input = as_sent(&read_text(script)?);
-    for warning in warnings(&input) {
-        logging::print_warning(&format!("{}: {warning}", script.display()));
+    if tracing::enabled!(tracing::Level::WARN) {
+        for warning in warnings(&input) {
+            logging::print_warning(&format!("{}: {warning}", script.display()));
+        }
     }
     Ok(Case { name: name_of(script), input, expected: read_text(&solution)? })
 }
@@ -392,11 +393,10 @@ fn run_case(
 ) -> io::Result<Outcome> {
     let group = ProcessGroup::create()?;
     let began = Instant::now();
-    let mut shell = Command::new("sh")
-        .process_group(group.id())
+    let mut shell = group
+        .shell(command)
         .env_remove(REPLAY_VARIABLE)
         .envs(page.map(|page| (REPLAY_VARIABLE, page)))
-        .args(["-c", command])
         .current_dir(root)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

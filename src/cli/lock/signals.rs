@@ -66,8 +66,13 @@ pub(super) fn status_of(signal: i32) -> u8 {
 /// Returns the failure for an end by this signal, or dies of it if it is SIGINT. After Ctrl-C, a
 /// shell goes on with its script unless its child has died in that way.
 pub(super) fn end_of(signal: i32) -> Failure {
+    if signal == Signal::INT.as_raw() { die_of(signal) } else { Failure::silent(status_of(signal)) }
+}
+
+/// Terminates this process with a signal that it has handled. Returns only if that is impossible.
+pub(crate) fn die_of(signal: i32) -> Failure {
     // Process 1 cannot die of its own signal, and would abort.
-    if signal == Signal::INT.as_raw() && std::process::id() != 1 {
+    if std::process::id() != 1 {
         crate::cli::common::logging::flush();
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     }

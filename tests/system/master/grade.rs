@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
@@ -14,6 +15,9 @@ pub(super) fn tests() -> Vec<Trial> {
         Trial::test("master::grade::a_case_leaves_no_process_and_others_live_on", leftovers),
         Trial::test("master::grade::a_case_that_kills_its_group_is_graded", kills_its_group),
         test("master::grade::a_case_ends_when_grade_is_terminated", terminated),
+        test("master::grade::ctrl_c_reaches_a_case_as_sigint", interrupted),
+        Trial::test("master::grade::a_case_can_set_terminal_modes", terminal_modes),
+        Trial::test("master::grade::log_level_hides_script_warnings", script_warnings),
     ]
 }
 
@@ -37,15 +41,62 @@ fn kills_its_group() -> Result<(), Failed> {
 async fn terminated() -> Result<(), Failed> {
     let folder = submission("sleep 300 & echo $! > server; wait")?;
     let mut grade = indelible("grade a.test --limit 300s").current_dir(&folder).start()?;
-    let started = async || {
-        let pid = fs::read_to_string(folder.path().join("server")).unwrap_or_default();
-        Ok(pid.trim().parse().ok().and_then(Process::of))
-    };
-    let server = until("the case starts", started).await?;
+    let server = started_server(folder.path()).await?;
     grade.signal(Signal::TERM)?;
     let left = survivors(&[server], TIMEOUT);
     server.signal(Signal::KILL);
     assert_eq!(left, []);
+    Ok(())
+}
+
+/// Fails if the case gets a different signal first, or if a process that ignores signals survives.
+async fn interrupted() -> Result<(), Failed> {
+    let folder = submission(
+        "trap ': > cleaned; exit' INT
+        sh -c 'trap \"\" INT TERM; echo $$ > server; exec sleep 300' & wait",
+    )?;
+    // A test runner in the background ignores SIGINT, and its children would inherit that.
+    let mut grade = command("env", "--default-signal=INT");
+    let mut grade =
+        grade.wrap(&indelible("grade a.test --limit 300s")).current_dir(&folder).start()?;
+    let server = started_server(folder.path()).await?;
+    grade.signal(Signal::INT)?;
+    let left = survivors(&[server], TIMEOUT);
+    server.signal(Signal::KILL);
+    assert_eq!(left, []);
+    assert!(folder.path().join("cleaned").exists());
+    Ok(())
+}
+
+/// Waits until the case has written a process ID to the file `server`.
+async fn started_server(folder: &Path) -> Result<Process, Failed> {
+    let started = async || {
+        let pid = fs::read_to_string(folder.join("server")).unwrap_or_default();
+        Ok(pid.trim().parse().ok().and_then(Process::of))
+    };
+    until("the case starts", started).await
+}
+
+/// Fails if SIGTTOU suspends a case, which runs in a background process group.
+fn terminal_modes() -> Result<(), Failed> {
+    let folder = submission("stty echo < /dev/tty && echo a")?;
+    let mut grade = command("env", "--default-signal=TTOU");
+    grade.wrap(&indelible("grade a.test --limit 50s")).current_dir(&folder);
+    let output =
+        rexpect::session::spawn_command(grade, Some(TIMEOUT.as_secs() * 1000))?.exp_eof()?;
+    assert!(output.contains("1 passed"), "{output}");
+    Ok(())
+}
+
+/// Fails if an invalid line gets no warning by default, or if `make cases` cannot hide the warning.
+fn script_warnings() -> Result<(), Failed> {
+    let folder = submission("echo a")?;
+    fs::write(folder.path().join("a.test"), "strat 3 1")?;
+    indelible("grade a.test --limit 60s").current_dir(&folder).run()?.fails(0, "line 1")?;
+    assert_eq!(
+        indelible("grade a.test --limit 60s --log error").current_dir(&folder).run()?.err,
+        ""
+    );
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -34,16 +35,25 @@ fn check_page(path: &Path, texts: &[&str]) -> Result<(), Failed> {
 
 /// Fails if a signal skips the page, if the flag changes the output, if a crash or an ignored line
 /// is missing on the page, or if the recording stays.
+/// Also fails if the master does not die of the signal, because a shell loop would then continue.
 fn interrupted() -> Result<(), Failed> {
+    [Signal::INT, Signal::TERM, Signal::HUP].into_iter().try_for_each(interrupted_by)
+}
+
+fn interrupted_by(signal: Signal) -> Result<(), Failed> {
     let folder = data()?;
     let page = folder.path().join("run.html");
     let mut master = Master::start_with(folder.path(), &["--replay", &page.to_string_lossy()])?;
     master.say("start 3 1\ncrashServer 2\ncrashServer 7\nsendMessage 0 </script>\nallClear")?;
     master.say("printChatLog 0")?;
     assert_eq!(master.line(TIMEOUT)?, "0 0: </script>");
-    master.process()?.signal(Signal::INT);
+    let children = master.process()?.descendants();
+    master.process()?.signal(signal);
     master.await_end(TIMEOUT)?;
-    assert_eq!(master.finish(b"", TIMEOUT)?.cleanly()?.output, b"");
+    let finished = master.finish(b"", TIMEOUT)?;
+    assert_eq!(finished.status.signal(), Some(signal.as_raw()));
+    assert_eq!([finished.output, finished.errors], [b"", b""]);
+    assert!(!children.iter().any(|child| child.is_alive()));
     assert_eq!(entries(folder.path())?, std::slice::from_ref(&page));
     let texts = [
         "line 2: crashServer 2",
