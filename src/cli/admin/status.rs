@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::row::terminal_width;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
 use crate::client::admin::{self, MemberReport};
@@ -29,7 +30,8 @@ use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 /// or 1 if --check is set and there is an alert.
 ///
 /// The table reflects membership changes made since the cluster file was written, as long as at
-/// least one member in the file is reachable.
+/// least one member in the file is reachable. In a narrow terminal, some columns are omitted; pipe
+/// the output through `cat` to see all of them.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Columns:
@@ -172,16 +174,57 @@ fn encryption(reports: &[MemberReport]) -> String {
     format!("\nlinks: {links} encrypted, clients: {clients}")
 }
 
+const COLUMNS: [&str; 12] = [
+    "NODE", "ADDRESS", "ROLE", "VIEW", "PRIMARY", "BALLOT", "LEADER", "DECIDED", "APPLIED",
+    "HOLES", "STATE", "VERSION",
+];
+
+/// The columns that a narrow terminal omits, least useful first.
+const OPTIONAL_COLUMNS: [&str; 8] =
+    ["STATE", "BALLOT", "PRIMARY", "VERSION", "VIEW", "HOLES", "DECIDED", "LEADER"];
+
 fn to_table(reports: &[MemberReport]) -> String {
-    let header = [
-        "NODE", "ADDRESS", "ROLE", "VIEW", "PRIMARY", "BALLOT", "LEADER", "DECIDED", "APPLIED",
-        "HOLES", "STATE", "VERSION",
-    ];
     let rows = reports.iter().map(|report| match &report.status {
         Ok(status) => row(report, status),
-        Err(error) => unreachable_row(&report.member, &error.to_string()),
+        Err(error) => unreachable_row(&report.member, format!("({error})")),
     });
-    table(&header, rows)
+    let full = table(&COLUMNS, rows);
+    match terminal_width() {
+        Some(width) if !fits(&full, width) => to_narrow_table(reports, width),
+        _ => full,
+    }
+}
+
+/// Moves the errors below the table, and then omits columns until the table fits.
+fn to_narrow_table(reports: &[MemberReport], width: usize) -> String {
+    let mut header = COLUMNS.to_vec();
+    let mut rows = Vec::new();
+    let mut errors = String::new();
+    for report in reports {
+        match &report.status {
+            Ok(status) => rows.push(row(report, status).to_vec()),
+            Err(error) => {
+                rows.push(unreachable_row(&report.member, "-".to_owned()).to_vec());
+                let error = harmless(error.to_string().as_bytes());
+                errors += &format!("\nnode {}: {error}", report.member.id.0);
+            }
+        }
+    }
+    for name in OPTIONAL_COLUMNS {
+        if fits(&table(&header, &rows), width) {
+            break;
+        }
+        let column = header.iter().position(|it| *it == name).expect("a column of the table");
+        header.remove(column);
+        for row in &mut rows {
+            row.remove(column);
+        }
+    }
+    table(&header, rows) + &errors
+}
+
+fn fits(text: &str, width: usize) -> bool {
+    text.lines().all(|line| line.chars().count() <= width)
 }
 
 fn row(report: &MemberReport, status: &NodeStatus) -> [String; 12] {
@@ -277,12 +320,12 @@ fn missing(status: &NodeStatus, reports: &[MemberReport]) -> Vec<(Slot, Slot)> {
 }
 
 /// Returns the table row of an unreachable member. The error goes last, to widen no other column.
-fn unreachable_row(member: &Member, error: &str) -> [String; 12] {
+fn unreachable_row(member: &Member, last_cell: String) -> [String; 12] {
     let mut row: [String; 12] = std::array::from_fn(|_| "-".to_owned());
     row[0] = member.id.0.to_string();
     row[1].clone_from(&member.address);
     row[2] = "no answer".to_owned();
-    row[11] = format!("({error})");
+    row[11] = last_cell;
     row
 }
 

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use super::replay;
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::write_line;
 use crate::paxos::{Incarnation, NodeId};
 use crate::sim::{self, Findings, Pairs, Scenario, Total, explore};
 use crate::storage::wal;
@@ -154,7 +155,48 @@ fn run_one(args: &SimArgs) -> Result<(), Failure> {
             format!("seed {} failed; see the output above for the cause", args.seed),
         )
     })?;
-    writeln!(std::io::stdout(), "{report:?}").map_err(|error| Failure::system(&error))
+    write_line(&run_summary(args.seed, &report))
+}
+
+/// Describes a run that has passed. Counts of zero are omitted.
+fn run_summary(seed: u64, report: &sim::Report) -> String {
+    let counts = [
+        ("slots decided", report.decided),
+        ("requests answered", report.answered),
+        ("reads answered", report.reads),
+        ("locks granted", report.grants),
+        ("deadlocks prevented", report.deadlocks),
+        ("polls closed", report.polls),
+        ("poll results written", report.results),
+        ("sessions ended", report.ended),
+        ("crashes", report.crashes),
+        ("corrupted disks detected", report.refused),
+        ("logs repaired", report.mended),
+        ("stores replaced", report.replaced),
+        ("new stores admitted to vote", report.rejoined),
+        ("membership changes", report.changes),
+        ("rollbacks detected", report.found_out),
+        ("log compactions", report.trims),
+        ("snapshots installed", report.installs),
+        ("snapshots copied by witnesses", report.copies),
+        ("archive entries fetched", report.fetched),
+        ("archive entries recovered after a crash", report.regained),
+        ("diverged nodes stopped", report.stopped),
+        ("inconclusive linearizability checks", report.unjudged),
+    ];
+    let occurred = counts.iter().filter(|(_, count)| *count > 0);
+    let mut lines = vec!["\nSummary:".to_owned()];
+    lines.extend(occurred.map(|(name, count)| format!("  {name}: {count}")));
+    if report.lost {
+        lines.push(
+            "Too many disks were lost, so the cluster was not required to recover.".to_owned(),
+        );
+    }
+    let sim::Report { events, ticks, trace, .. } = report;
+    lines.push(format!(
+        "Seed {seed} passed: {events} events in {ticks} simulated ms (trace {trace:016x})."
+    ));
+    lines.join("\n")
 }
 
 /// Returns a tracer that writes one file per store. The files are flushed when it is dropped.
@@ -225,7 +267,15 @@ fn run_one_wal(seed: u64) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{}", trace.join("\n")).map_err(|error| Failure::system(&error))?;
     let counts = ended
         .map_err(|why| Failure::new(Status::Internal, format!("seed {seed} failed: {why}")))?;
-    writeln!(std::io::stdout(), "{counts:?}").map_err(|error| Failure::system(&error))
+    write_line(&format!("Seed {seed} passed: {}.", wal_summary(&counts)))
+}
+
+fn wal_summary(counts: &wal::sim::Counts) -> String {
+    let wal::sim::Counts { commits, steps, kills, power_cuts, torn_blocks, errors, .. } = counts;
+    format!(
+        "{commits} commits, {steps} writes to sled; {kills} kills, {power_cuts} power cuts, \
+         {torn_blocks} torn blocks, {errors} failed writes and fsyncs"
+    )
 }
 
 fn run_many_wals(args: &SimArgs, count: u64) -> Result<(), Failure> {
@@ -250,13 +300,7 @@ fn run_many_wals(args: &SimArgs, count: u64) -> Result<(), Failure> {
         json["failed"] = failed_as_json(failed.as_ref());
         json.to_string()
     } else {
-        let wal::sim::Counts { runs, commits, steps, kills, power_cuts, torn_blocks, errors } =
-            total;
-        format!(
-            "{runs} runs of the log in {seconds:.1} s; {commits} commits, {steps} writes to sled; \
-             {kills} kills, {power_cuts} power cuts, {torn_blocks} torn blocks, {errors} failed \
-             writes and fsyncs"
-        )
+        format!("{} runs of the log in {seconds:.1} s; {}", total.runs, wal_summary(&total))
     };
     writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))?;
     let Some((seed, why)) = failed else { return Ok(()) };

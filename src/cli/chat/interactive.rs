@@ -47,6 +47,7 @@ pub(super) async fn run(
     tokio::spawn(views::watch(cluster, connection.clone(), publish));
     let terminal =
         Terminal::open(format!("{}> ", harmless(args.name.as_bytes()))).map_err(system)?;
+    terminal.print("-- press Enter to send a message, and Ctrl-C to leave").await;
     let sources = Sources { pages: start.pages, connection, view, interrupted, terminated };
     let mut chat = Interactive {
         args,

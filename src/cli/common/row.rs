@@ -8,9 +8,13 @@ use rustix::termios::tcgetwinsize;
 
 /// Returns the line, cut to the width of the terminal on standard output.
 pub(crate) fn fit(line: &str) -> String {
-    // A pipe or a file has no size.
-    let columns = tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
-    if columns == 0 { line.to_owned() } else { cut(line, columns) }
+    terminal_width().map_or_else(|| line.to_owned(), |columns| cut(line, columns))
+}
+
+/// Returns the width of the terminal on standard output. A pipe or a file has none.
+pub(crate) fn terminal_width() -> Option<usize> {
+    let size = tcgetwinsize(io::stdout()).ok()?;
+    (size.ws_col > 0).then_some(usize::from(size.ws_col))
 }
 
 /// Truncates `line`, leaving the last column free, because some terminals wrap when it is filled.
