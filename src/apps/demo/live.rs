@@ -25,12 +25,13 @@ use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::replay::trace_file::Event;
 use crate::apps::web::button_key::ButtonKey;
 use crate::apps::web::guard::Guard;
-use crate::apps::web::live::{self, Feed, NodeState, Press, State};
+use crate::apps::web::live::{self, EventKind, Feed, KeyEvent, NodeState, Press, State};
 use crate::apps::web::site;
 use crate::net::http;
 use crate::node::trace::annotation::{Annotation, Fault};
 use crate::node::trace::{Line, Written};
 use crate::paxos::{NodeId, Slot};
+use crate::text::shell;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
 use crate::tools::local::journal::now_us;
@@ -79,6 +80,8 @@ struct Live<'o> {
     starts: u32,
     up: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
+    /// The nodes that have exited, and have not recovered yet.
+    crashed: BTreeSet<NodeId>,
     /// The nodes whose disks were wiped, and that do not vote again yet.
     wiped: BTreeSet<NodeId>,
     links: Links,
@@ -122,8 +125,9 @@ pub async fn play(
     let file = live.cluster.cluster_file();
     writeln!(
         out,
-        "To send your own messages, run: indelible chat -f {} --name ann",
-        file.display()
+        "To send your own messages, run: {} chat -f {} --name ann",
+        shell::program(),
+        shell::quote_os(file)
     )?;
     writeln!(out, "Press Ctrl-C to stop the nodes and remove their files.")?;
     out.flush()?;
@@ -175,6 +179,10 @@ fn serve(
     })
 }
 
+fn fault_or_recovery(is_fault: bool) -> EventKind {
+    if is_fault { EventKind::Fault } else { EventKind::Recovery }
+}
+
 impl<'o> Live<'o> {
     fn open(options: &'o Options, feed: Arc<Feed>) -> Result<Live<'o>, Error> {
         let mut cluster =
@@ -195,6 +203,7 @@ impl<'o> Live<'o> {
             starts: 0,
             up: BTreeSet::new(),
             paused: BTreeSet::new(),
+            crashed: BTreeSet::new(),
             wiped: BTreeSet::new(),
             links: Links::default(),
             bomb_target: None,
@@ -257,7 +266,14 @@ impl<'o> Live<'o> {
             Press::Connect(id) => self.cut(node(id), false),
             Press::Wipe(id) => {
                 if let Some(node) = node(id) {
-                    self.kill(&[node], "You wiped the disk of");
+                    if self.up.contains(&node) {
+                        self.kill(&[node], "You wiped the disk of");
+                    } else {
+                        self.announce(
+                            EventKind::Fault,
+                            format!("You wiped the disk of node {id}."),
+                        );
+                    }
                     self.cluster.wipe(node)?;
                     self.wiped.insert(node);
                     self.start(node, LocalCluster::replace)?;
@@ -269,13 +285,16 @@ impl<'o> Live<'o> {
             Press::Skip => {
                 if let Some(leader) = self.order_leader(Order::Skip(1)).await {
                     let name = leader.0;
-                    self.caption(format!("You told node {name} to leave the next log slot empty."));
+                    self.announce(
+                        EventKind::Fault,
+                        format!("You told node {name} to leave the next log slot empty."),
+                    );
                 }
             }
             Press::Lose(is_lossy) => {
                 self.links.lose(is_lossy, &self.up);
                 let what = if is_lossy { "now drop 10% of their" } else { "no longer drop" };
-                self.caption(format!("The nodes {what} messages."));
+                self.announce(fault_or_recovery(is_lossy), format!("The nodes {what} messages."));
             }
             Press::Rate(rate) => self.set_rate(rate.min(1000)),
             Press::Check => {
@@ -291,14 +310,19 @@ impl<'o> Live<'o> {
     /// Kills the nodes simultaneously, and records their remaining trace events before the kill.
     fn kill(&mut self, nodes: &[NodeId], what: &str) {
         let nodes: Vec<NodeId> = nodes.iter().copied().filter(|it| self.up.contains(it)).collect();
+        if nodes.is_empty() {
+            return;
+        }
         self.cluster.kill_all(&nodes);
         self.read_traces(now_us());
         self.recorder.kill(now_us(), &nodes, what);
+        self.add_key_event(EventKind::Fault, format!("{what} {}.", harness::names(&nodes)));
         nodes.iter().for_each(|node| self.mark_down(*node));
     }
 
     fn mark_down(&mut self, node: NodeId) {
         self.up.remove(&node);
+        self.crashed.insert(node);
         self.paused.remove(&node);
         self.links.on_end(node);
     }
@@ -316,7 +340,9 @@ impl<'o> Live<'o> {
             self.cluster.stop(node);
         }
         self.read_traces(now_us());
-        self.recorder.pause(now_us(), node, is_paused, format!("Node {} {does}.", node.0));
+        let sentence = format!("Node {} {does}.", node.0);
+        self.recorder.pause(now_us(), node, is_paused, sentence.clone());
+        self.add_key_event(fault_or_recovery(is_paused), sentence);
         if !is_paused {
             self.cluster.resume(node);
         }
@@ -326,7 +352,7 @@ impl<'o> Live<'o> {
         let Some(node) = node else { return };
         self.links.cut(node, is_cut, &self.up);
         let does = if is_cut { "is isolated from its peers" } else { "is connected again" };
-        self.caption(format!("Node {} {does}.", node.0));
+        self.announce(fault_or_recovery(is_cut), format!("Node {} {does}.", node.0));
     }
 
     fn send_one(&mut self) {
@@ -372,6 +398,33 @@ impl<'o> Live<'o> {
         self.recorder.add_sentence(now_us(), sentence);
     }
 
+    /// Adds a step with this sentence, and lists it as a key event.
+    fn announce(&mut self, kind: EventKind, sentence: String) {
+        self.caption(sentence.clone());
+        self.add_key_event(kind, sentence);
+    }
+
+    /// Lists a key event that leads to the newest step.
+    fn add_key_event(&self, kind: EventKind, text: String) {
+        self.feed.add_key_event(KeyEvent { t: self.recorder.last_step(), kind, text });
+    }
+
+    /// Lists a key event if this trace line completes the recovery of a node.
+    fn record_recovery(&mut self, node: NodeId, line: &Line) {
+        let what = match line {
+            Line::Started(_) if self.crashed.contains(&node) && !self.wiped.contains(&node) => {
+                "recovered from its disk"
+            }
+            Line::Recorded(_, Written::Imported { .. }) if self.wiped.contains(&node) => {
+                "recovered from its peers"
+            }
+            _ => return,
+        };
+        self.crashed.remove(&node);
+        self.wiped.remove(&node);
+        self.add_key_event(EventKind::Recovery, format!("Node {} {what}.", node.0));
+    }
+
     /// Passes the trace events of all nodes up to `until_us` to the recorder, in time order.
     fn read_traces(&mut self, until_us: u64) {
         let mut events = Vec::new();
@@ -389,17 +442,22 @@ impl<'o> Live<'o> {
         }
         events.sort_by_key(|(us, _, _)| *us);
         for (us, node, event) in events {
-            if let Event::Line(Line::Recorded(_, Written::Imported { .. }), _) = event {
-                self.wiped.remove(&node);
-            }
+            let was_leader = self.recorder.leader() == Some(node);
             match event {
                 Event::Line(line, details) => {
                     self.recorder.record_detailed(us, node, &line, details.as_ref());
+                    self.record_recovery(node, &line);
                 }
                 // A node gets the settings of all its links again and again. Only a cut is news.
                 Event::Annotation(Annotation::Fault(Fault::LinkLoss { to, percent }))
                     if self.recorder.cut_from(node).contains(&to) == (percent == 100) => {}
                 Event::Annotation(it) => self.recorder.record_annotation(us, node, &it),
+            }
+            if !was_leader && self.recorder.leader() == Some(node) {
+                self.add_key_event(
+                    EventKind::Election,
+                    format!("Node {} was elected leader.", node.0),
+                );
             }
         }
     }
@@ -423,7 +481,8 @@ impl<'o> Live<'o> {
                     (Some(code), _) => format!("Node {} exited with status {code}: {last}", node.0),
                     (None, None) => format!("Node {} was killed by a signal.", node.0),
                 };
-                self.recorder.end(now_us(), &[node], sentence);
+                self.recorder.end(now_us(), &[node], sentence.clone());
+                self.add_key_event(EventKind::Fault, sentence);
                 self.mark_down(node);
             }
         }

@@ -464,7 +464,7 @@ impl Recorder {
     }
 
     /// Returns the number of the newest step.
-    pub(super) fn last_step(&self) -> u64 {
+    pub(crate) fn last_step(&self) -> u64 {
         self.steps.last()
     }
 

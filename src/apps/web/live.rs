@@ -1,5 +1,6 @@
 //! The live view: streams the protocol steps of running nodes to tabs, and takes their commands.
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -35,6 +36,9 @@ const BEHIND_MAX: usize = 100;
 
 /// The number of messages of any kind that a tab may send in 10 s.
 const MESSAGES_MAX: u32 = 100;
+
+/// The number of key events that the page lists.
+const KEY_EVENTS_MAX: usize = 8;
 
 /// A command that a button on the page sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -98,6 +102,23 @@ pub struct NodeState {
     pub is_cut: bool,
 }
 
+/// An event that stays visible while routine steps scroll by.
+#[derive(Debug, Serialize)]
+pub(crate) struct KeyEvent {
+    /// The number of the step that shows the event.
+    pub(crate) t: u64,
+    pub(crate) kind: EventKind,
+    pub(crate) text: String,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum EventKind {
+    Fault,
+    Election,
+    Recovery,
+}
+
 /// The recorded steps and the cluster state, which are broadcast to all tabs.
 #[derive(Debug)]
 pub struct Feed {
@@ -109,6 +130,8 @@ pub struct Feed {
 struct FeedState {
     recording: Recording,
     state: State,
+    /// The latest key events, newest first.
+    key_events: VecDeque<KeyEvent>,
 }
 
 impl Default for Feed {
@@ -125,6 +148,14 @@ impl Feed {
             let more = shown.recording.add(moments);
             self.send(&json!({ "more": more }));
         }
+    }
+
+    /// Adds a key event, and sends the new list to all tabs.
+    pub(crate) fn add_key_event(&self, event: KeyEvent) {
+        let mut shown = self.shown();
+        shown.key_events.push_front(event);
+        shown.key_events.truncate(KEY_EVENTS_MAX);
+        self.send(&json!({ "key_events": shown.key_events }));
     }
 
     /// Shows the state of the cluster, if it has changed.
@@ -229,7 +260,9 @@ pub(crate) async fn serve_tab<Command: DeserializeOwned>(
         let shown = feed.shown();
         let mut state = json!(shown.state);
         state["may_press"] = may_press.into();
-        let first = json!({ "state": state, "all": shown.recording.lines() });
+        let first = json!({
+            "state": state, "all": shown.recording.lines(), "key_events": shown.key_events,
+        });
         (first.to_string(), feed.updates.subscribe())
     };
     if !send_text(&mut socket, &first).await {

@@ -26,6 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Browser, Need::Program("chromedriver")];
     vec![
         test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
+        test_if("web::live::key_events_stay_visible_and_lead_to_their_steps", needs, key_events),
         test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
         test("web::live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
@@ -143,6 +144,40 @@ async fn breaks() -> Result<(), Failed> {
     browser.wait_for("document.querySelector('dialog pre')?.textContent.includes('proved')")?;
     click(&browser, "Close")?;
     browser.wait_for(&banner("is the leader. 5 of 5"))?;
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if a fault, an election or a recovery is not listed or is lost in a reload, if a click does
+/// not show its moment, if a cross covers a label, or if "Pause" also names the playback button.
+async fn key_events() -> Result<(), Failed> {
+    let browser = Browser::start()?;
+    let live = Live::start()?;
+    let laptop = json!({ "width": 1366, "height": 650, "deviceScaleFactor": 1, "mobile": false });
+    browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
+    let address = format!("http://{}/", live.address);
+    browser.go(&address)?;
+    browser.wait_for("document.querySelector('#key-events .election')")?;
+    browser.wait_for("document.querySelector('.acts') && !document.querySelector('tr.down')")?;
+    assert_eq!(browser.spoken("#play")?.1, "Freeze view");
+    browser.run("document.querySelector('[aria-label=\"Kill node 1\"]').click()")?;
+    // Messages to the dead node are lost.
+    browser.wait_for("document.querySelector('#diagram .message + .cross')")?;
+    click(&browser, "0")?;
+
+    browser.go(&address)?;
+    browser.wait_for("document.querySelector('#key-events .fault')")?;
+    click(&browser, "You killed node 1.")?;
+    let current = "document.querySelector('#steps [aria-current]').textContent";
+    // A busy machine may replace the step with a summary.
+    browser.wait_for(&format!("/You killed node 1|too many to show/.test({current})"))?;
+    assert_eq!(browser.spoken("#play")?.1, "Back to live");
+    assert_eq!(browser.run(include_str!("covered_labels.js"))?, json!([]));
+
+    click(&browser, "Start all")?;
+    browser.wait_for("document.querySelector('#key-events .recovery')")?;
+    let top = "document.querySelector('#key-events').getBoundingClientRect().top";
+    assert_eq!(browser.run(&format!("return {top} > 0"))?, json!(true));
     drop(browser);
     live.end().await
 }

@@ -158,10 +158,8 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
     drawCross(draw, x(from), y(node));
   }
   const labels = new Map();
-  for (const message of lines.messages.filter(seen)) {
-    const { sender, receiver, from, to, label, ballot, isLost } = message;
-    if (from === to && !isLost) continue;
-    drawMessage(draw, message, now, { x, y, column, colour });
+  const messages = lines.messages.filter(seen).filter(({ from, to, isLost }) => from !== to || isLost);
+  for (const { sender, receiver, from, label, ballot } of messages) {
     const isDown = receiver > sender, key = `${sender} ${from} ${isDown}`;
     const known = labels.get(key) ?? { sender, from, isDown, ballot, texts: new Set() };
     labels.set(key, known);
@@ -171,8 +169,11 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
     if (texts.size > 1) texts.delete("Heartbeat"), texts.delete("Echo");
     draw("text", { class: `label ${colour(ballot)}`, x: x(from) + column * .34, y: y(sender) + (isDown ? Math.min(18, row * .55) : -9) }, [...texts].join(", "));
   }
-  // Between low rows, a label would hide the cross of a lost message.
-  svg.append(...svg.querySelectorAll(".cross"));
+  // The labels are measured first, so that crosses can avoid them, and are then raised above the arrows.
+  const labelElements = [...svg.querySelectorAll(".label")];
+  const labelBoxes = labelElements.map(label => label.getBBox());
+  for (const message of messages) drawMessage(draw, message, now, { x, y, column, colour, labelBoxes });
+  svg.append(...labelElements);
   // The names stand above everything that comes from the left.
   draw("rect", { x: 0, y: 0, width: LEFT - 6, height, fill: "var(--card)", rx: 11 });
   for (let node = 0; node < count; node++) draw("text", { x: 12, y: y(node) + 4 }, `node ${node}`);
@@ -180,17 +181,30 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
 
 /** Draws an arrow. A message that is lost or still on its way ends before the receiver, and near the
  * sender: nobody knows when it was lost. */
-function drawMessage(draw, { sender, receiver, from, to, ballot, isLost }, now, { x, y, column, colour }) {
+function drawMessage(draw, { sender, receiver, from, to, ballot, isLost }, now, { x, y, column, colour, labelBoxes }) {
   const flies = to === null || to > now, down = Math.sign(receiver - sender);
   const start = [x(from), y(sender) + down * 7];
   const goal = [flies || isLost ? x(from) + column : x(to), y(receiver) - down * 8];
   const share = flies || isLost ? 1 - .45 / Math.abs(receiver - sender) : 1;
   const end = [0, 1].map(axis => start[axis] + share * (goal[axis] - start[axis]));
+  if (isLost && !flies) end[0] = besideLabels(end, start[0], labelBoxes);
   draw("path", { class: `message ${colour(ballot)}${flies ? " flies" : ""}`, d: `M${start}L${end}` });
   if (isLost && !flies) return drawCross(draw, ...end);
   const angle = Math.atan2(end[1] - start[1], end[0] - start[0]);
   const corner = turn => [end[0] - 9 * Math.cos(angle + turn), end[1] - 9 * Math.sin(angle + turn)];
   draw("path", { class: `head ${colour(ballot)}`, d: `M${end}L${corner(.4)}L${corner(-.4)}z` });
+}
+
+/** The distance from the center of a cross to the nearest label. */
+const CROSS_CLEARANCE = 8;
+
+/** Returns the nearest x, to the right of `least`, at which a cross at this height covers no label. */
+function besideLabels([x, y], least, boxes) {
+  const spans = boxes
+    .filter(box => y > box.y - CROSS_CLEARANCE && y < box.y + box.height + CROSS_CLEARANCE)
+    .map(box => [box.x - CROSS_CLEARANCE, box.x + box.width + CROSS_CLEARANCE]);
+  const free = [x, ...spans.flat()].filter(at => at > least && spans.every(([left, right]) => at <= left || at >= right));
+  return free.sort((a, b) => Math.abs(a - x) - Math.abs(b - x))[0];
 }
 
 function drawCross(draw, x, y) {

@@ -49,6 +49,37 @@ $("key").append(make("li", {}, ...swatches, "color indicates the ballot (a leade
 document.body.append(dialog);
 document.body.classList.add("live");
 
+/** The latest faults, elections and recoveries, newest first. */
+let keyEvents = [];
+const keyList = make("ol", { tabIndex: 0, ariaLabel: "Key events" });
+const keySection = make("section", { id: "key-events" }, make("h3", {}, "Key events ", make("small", {}, "newest first")), keyList);
+// A narrow page has no side column.
+const placeKeyEvents = () => (narrow.matches ? $("diagram").parentElement : $("what")).before(keySection);
+narrow.addEventListener("change", placeKeyEvents);
+placeKeyEvents();
+// The steps scroll by themselves, so that the key events stay in view.
+$("what").textContent = "All events";
+$("steps").tabIndex = 0;
+$("steps").parentElement.removeAttribute("tabindex");
+
+function drawKeyEvents() {
+  // An event arrives shortly before its step.
+  const shown = keyEvents.filter(({ t }) => t <= scene.steps.at(-1)?.t);
+  updateChildren(keyList, shown.map(({ t, kind, text }) => {
+    const disabled = t < scene.steps[0].t;
+    const title = disabled ? "This step is too old to show" : "Go to this step";
+    return make("li", {}, make("button", { type: "button", className: kind, textContent: text, value: t, disabled, title }));
+  }));
+}
+
+keyList.addEventListener("click", ({ target, detail }) => {
+  if (!target.matches("button")) return;
+  // Under heavy load, a later summary replaces the step.
+  visit(scene.steps.findIndex(({ t }) => t >= Number(target.value)));
+  follow(false);
+  if (detail > 0) target.blur();
+});
+
 function drawBreaks() {
   const toggle = (text, what, isOn) => button(text, what, { ariaPressed: String(isOn) });
   const watch = "View only. To use the buttons, open the link that the demo printed at startup.";
@@ -103,7 +134,7 @@ check.addEventListener("click", async () => {
 function follow(isOn) {
   isFollowing = isOn;
   drawNews();
-  $("play").textContent = isOn ? "Pause" : "Back to live";
+  $("play").textContent = isOn ? "Freeze view" : "Back to live";
   // A screen reader reads the steps that a person chooses, and the news.
   $("caption").ariaLive = isOn ? "off" : "polite";
 }
@@ -153,7 +184,7 @@ function addLines(text) {
   if (!isFollowing) show(index);
 }
 
-function receive({ all, more, state, proof }) {
+function receive({ all, more, state, proof, key_events }) {
   if (all !== undefined) {
     scene.steps.length = 0;
     $("steps").replaceChildren();
@@ -162,6 +193,8 @@ function receive({ all, more, state, proof }) {
     if (scene.steps.length) show(scene.steps.length - 1);
   }
   if (more) addLines(more);
+  keyEvents = key_events ?? keyEvents;
+  drawKeyEvents();
   if (state) {
     now = { ...now, ...state };
     drawNews();
