@@ -29,11 +29,11 @@ build:
 		mkdir -p $(dir $(BINARY)) && cp $(BUILT) $(BINARY).new && mv $(BINARY).new $(BINARY); \
 	fi
 
-## Runs a three-node cluster in data/team, with chat, polls, locks and the web UI.
+## Runs a three-node cluster in data/team, with chat, polls, locks, the web UI and the API.
 run:
 	@echo "Building. The first build takes several minutes; later builds take seconds."
 	@$(MAKE) --no-print-directory build
-	@exec $(BINARY) local data/team --service all --web
+	@exec $(BINARY) local data/team --service all --web --api
 
 ## Kills nodes under load, then checks their disks to prove that no message is lost.
 demo:
@@ -111,8 +111,9 @@ seeds: build
 
 ## Runs the master program on every test case in DIR, as the grader does.
 # DIR may also hold the folders tests and solutions.
+# Our own cases contain invalid lines on purpose, so their warnings are hidden.
 cases: build
-	$(BINARY) grade $(DIR)
+	$(BINARY) grade $(DIR)$(if $(filter tests/cases tests/cases/,$(DIR)), --log error)
 
 ## Checks all Rust code with rustfmt, clippy and rustdoc.
 # --all-targets would skip the benchmarks that run only by name.

@@ -9,10 +9,13 @@ mod demos;
 mod diagnosis;
 mod environment;
 mod extremes;
+mod first_steps;
 mod local_cluster;
 mod local_command;
 mod readme;
 mod slips;
+mod startup;
+mod terminal;
 mod twins;
 
 use libtest_mimic::Trial;
@@ -27,10 +30,12 @@ pub(crate) fn tests() -> Vec<Trial> {
         diagnosis::tests(),
         environment::tests(),
         extremes::tests(),
+        first_steps::tests(),
         local_cluster::tests(),
         local_command::tests(),
         readme::tests(),
         slips::tests(),
+        startup::tests(),
         twins::tests(),
     ];
     parts.into_iter().flatten().collect()

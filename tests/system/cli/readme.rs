@@ -1,23 +1,26 @@
 //! Runs the examples of the README and of `docs/getting-started.md`.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
 
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
-use rustix::process::Signal;
+use tempfile::TempDir;
 
-use crate::support::need::Need::Program;
-use crate::support::{PROGRAM, Run, command, data, http, indelible, test_if, until};
+use super::terminal::Terminal;
+use crate::support::need::Need::{Network, Program};
+use crate::support::{PROGRAM, Run, command, data, indelible, test_if, until};
 
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
 
 pub(super) fn tests() -> Vec<Trial> {
+    // The documented ports are fixed, so the test needs its own network.
+    let needs = &[Network, Program("curl"), Program("make")];
     vec![
-        Trial::test("cli::readme::the_demo_runs", demo),
         Trial::test("cli::readme::the_master_script_runs", master),
-        test_if("cli::readme::getting_started_runs", &[Program("curl"), Program("jq")], tutorial),
+        test_if("cli::readme::readme_and_tutorial_run_in_order", needs, journey),
     ]
 }
 
@@ -46,15 +49,10 @@ fn has_line(output: &str, shown: &str) -> bool {
     shown == "..." || output.lines().any(|line| plain(line) == plain(shown))
 }
 
-/// Fails if the demo does not print the README's headings and summary. The indented lines depend on
-/// timing.
-fn demo() -> Result<(), Failed> {
-    let folder = data()?;
-    let out = indelible("demo kill --kills 3").current_dir(&folder).run()?.success()?;
-    for shown in text_after("make demo")?.lines().filter(|line| !line.starts_with(' ')) {
-        assert!(has_line(&out, shown), "{shown}\n{out}");
+fn assert_shows(output: &str, shown: &str) {
+    for line in shown.lines() {
+        assert!(has_line(output, line), "{line:?} is missing from:\n{output}");
     }
-    Ok(())
 }
 
 /// Fails if the README's script prints anything other than the documented output.
@@ -66,64 +64,113 @@ fn master() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a command of the tutorial fails, or does not print a documented line. Only ports and
-/// process IDs are replaced.
-async fn tutorial() -> Result<(), Failed> {
-    let mut steps = steps(TUTORIAL).into_iter();
-    let (folder, ports) = (data()?, Ports::reserve(5)?);
-    let api = format!("127.0.0.1:{}", ports.port(3));
+/// A clone of the repository in which the binary is built, but not installed.
+struct Checkout(TempDir);
 
-    let (line, shown) = steps.next().ok_or("no command")?;
-    let line = line.strip_prefix("indelible ").and_then(|it| it.strip_suffix(" --web --api"));
-    let line = line.ok_or("no cluster")?;
-    let line = format!("{line} --web {} --api {api} --port {}", ports.port(4), ports.port(0));
-    let mut local = indelible(&line).current_dir(&folder).stdout(Stdio::piped()).start()?;
-    let mut printed = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
-    let mut replacements =
-        vec![("127.0.0.1:7081".to_owned(), api), ("indelible ".to_owned(), "\"$0\" ".to_owned())];
-    for shown in shown.lines() {
-        let printed = printed.next().ok_or("the cluster has exited")??;
-        assert_eq!(plain(&printed), plain(shown));
-        if let (Some((_, documented)), Some((_, real))) =
-            (shown.split_once(" is process "), printed.split_once(" is process "))
-        {
-            replacements.push((format!("kill -9 {documented}"), format!("kill -9 {real}")));
+impl Checkout {
+    fn new() -> Result<Checkout, Failed> {
+        let folder = data()?;
+        for name in ["Makefile", "Cargo.toml", "COMMAND"] {
+            fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(name), folder.path().join(name))?;
+        }
+        fs::create_dir_all(folder.path().join("target/release"))?;
+        symlink(*PROGRAM, folder.path().join("target/release/indelible"))?;
+        Ok(Checkout(folder))
+    }
+
+    /// Returns a new shell that runs a script. Builds do nothing, and the demo is shortened.
+    fn shell(&self, script: &str) -> Command {
+        let mut shell = command("bash", "-ec");
+        shell.arg(script).current_dir(&self.0).env_clear().env("HOME", self.0.path());
+        shell.envs([("PATH", "/usr/bin:/bin"), ("CARGO", "true"), ("INDELIBLE_KILLS", "3")]);
+        shell
+    }
+}
+
+/// Returns the rest of the first line that contains `text`.
+fn rest_of_line<'o>(output: &'o str, text: &str) -> Result<&'o str, Failed> {
+    let found = output.lines().find_map(|line| line.split_once(text));
+    Ok(found.ok_or(format!("{text:?} is missing from:\n{output}"))?.1)
+}
+
+/// Fails if a documented or suggested command fails, or does not print a documented line. Only the
+/// process ID is replaced, and only `make test` and `cargo bench` are skipped.
+async fn journey() -> Result<(), Failed> {
+    let checkout = Checkout::new()?;
+    assert!(README.contains("```sh\nmake run "));
+    let mut cluster = Terminal::start(checkout.shell("make run"))?;
+    let banner = cluster.read_through("Ctrl-C stops")?;
+    let chat = rest_of_line(&banner, "In another terminal, run: ")?;
+    checkout.shell(chat).run_with("pasted\n")?.prints(0, "ann: pasted")?;
+    for link in banner.split_whitespace().filter(|word| word.starts_with("http://")) {
+        checkout.shell(&format!("curl --fail {link}")).run()?.success()?;
+    }
+    follow_readme(&checkout)?;
+    follow_tutorial(&checkout, cluster, &banner).await?;
+
+    let install = TUTORIAL.split("```sh\n").nth(1).and_then(|rest| rest.lines().next());
+    checkout.shell(install.ok_or("no installation")?).run()?.success()?;
+    let mut cluster = Terminal::start(checkout.shell("make run"))?;
+    cluster.read_through("Ctrl-C stops")?;
+    checkout.shell("~/.cargo/bin/indelible kv get -f data/team color").run()?.prints(0, "blue")?;
+    cluster.interrupt().map(drop)
+}
+
+fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {
+    for (line, text) in steps(README).into_iter().filter(|(line, _)| *line != "cargo bench") {
+        let (script, shown) = match text.split_once("END\n") {
+            Some((input, shown)) => (format!("{line}\n{input}END"), shown),
+            None => (line.to_owned(), text),
+        };
+        let output = checkout.shell(&script).run()?.success()?;
+        // The indented lines of the demo depend on timing.
+        for shown in shown.lines().filter(|line| !line.starts_with(' ')) {
+            assert_shows(&output, shown);
         }
     }
-    http::wait_for(ports.port(3), "/readyz", 200).await?;
+    Ok(())
+}
 
-    let (mut servers, mut exports) = (vec![local], String::new());
-    for (line, shown) in steps {
-        if line.starts_with("export ") {
-            exports += &format!("{line}\n");
-            continue;
-        }
-        if let Some(flags) = line.strip_prefix("indelible node ") {
-            servers.push(indelible(&format!("node {flags}")).current_dir(&folder).start_tied()?);
-            continue;
-        }
-        // At this point the reader presses Ctrl-C.
-        if line.starts_with("indelible audit ") {
-            while let Some(server) = servers.pop() {
-                server.stop(Signal::TERM).await?;
+async fn follow_tutorial(
+    checkout: &Checkout,
+    cluster: Terminal,
+    banner: &str,
+) -> Result<(), Failed> {
+    let mut terminals = vec![cluster];
+    let mut exports = String::new();
+    for (line, shown) in steps(TUTORIAL) {
+        let script = format!("{exports}{line}");
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["make", "run"] => assert_shows(banner, shown),
+            ["export", _] => exports += &format!("{line}\n"),
+            ["kill", signal, _] => {
+                let process = rest_of_line(banner, " is process ")?;
+                checkout.shell(&format!("kill {signal} {process}")).run()?.success()?;
             }
+            [_, "node", ..] => {
+                let report = terminals[0].read_through("node 0 exited")?;
+                assert_eq!(rest_of_line(&report, "in another terminal: ")?, line);
+                let mut node = Terminal::start(checkout.shell(line))?;
+                assert_shows(&node.read_through("is ready")?, shown);
+                terminals.push(node);
+            }
+            // These commands show each node's state, and a reader gives a follower time to catch up.
+            [_, "status" | "verify"] => {
+                until(line, async || {
+                    let output = checkout.shell(&script).run_async().await?;
+                    Ok(output.status == 0 && shown.lines().all(|it| has_line(&output.out, it)))
+                })
+                .await?;
+            }
+            [_, "audit", ..] => {
+                while let Some(terminal) = terminals.pop() {
+                    terminal.interrupt()?;
+                }
+                assert_shows(&checkout.shell(&script).run()?.success()?, shown);
+            }
+            _ => assert_shows(&checkout.shell(&script).run()?.success()?, shown),
         }
-        let replacement = replacements.iter().find(|(text, _)| line.contains(text));
-        let (text, own) = replacement.ok_or("a command names a foreign port or process")?;
-        let script = format!("{exports}{}", line.replace(text, own));
-        // A reader is slow enough for the restarted node to catch up first.
-        let may_repeat = line == "indelible verify";
-        until(line, async || {
-            let mut shell = command("sh", "-ec");
-            shell.arg(&script).arg(*PROGRAM).current_dir(&folder).env("no_proxy", "*");
-            let output = shell.run_async().await?;
-            let is_as_shown =
-                output.status == 0 && shown.lines().all(|it| has_line(&output.out, it));
-            assert!(is_as_shown || may_repeat, "{output:?}");
-            Ok(is_as_shown)
-        })
-        .await?;
     }
-    assert!(servers.is_empty(), "the tutorial stops the cluster");
+    assert!(terminals.is_empty(), "the tutorial stops the cluster");
     Ok(())
 }
