@@ -243,7 +243,7 @@ fn dispatch(
         Command::Members(args) => admin::members::run(&args),
         Command::Join(args) => node::join::run(&args),
         Command::Remove(args) => admin::remove::run(&args, matches),
-        Command::Certs(args) => admin::certs::run(&args),
+        Command::Certs(args) => admin::certs::run(&args, matches),
         Command::Kv(args) => kv::run(&args),
         Command::Chat(args) => chat::run(args),
         Command::Web(args) => apps::web::run(&args),

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::shell::quote_os;
@@ -91,7 +94,8 @@ struct ClientArgs {
 /// `node-ID.CLUSTER` and written to the directory `node-ID`.
 ///
 /// Without -f, CLUSTER is the name of the cluster for which the CA was created. A restored cluster
-/// has a different name, so it needs -f.
+/// has a different name, so it needs -f. INDELIBLE_CLUSTER_FILE works like -f, but is ignored with
+/// a warning if its file is unusable or describes an unrelated cluster.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -129,11 +133,14 @@ struct OutArgs {
 
 const DAY: Duration = Duration::from_hours(24);
 
-pub(crate) fn run(args: &CertsArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &CertsArgs, matches: &ArgMatches) -> Result<(), Failure> {
     match &args.command {
         Command::Make(args) => make(args),
         Command::Client(args) => clients(args),
-        Command::Node(args) => nodes(args),
+        Command::Node(args) => {
+            let own = matches.subcommand().and_then(|(_, certs)| certs.subcommand());
+            nodes(args, own.and_then(|(_, node)| node.value_source("cluster_file")))
+        }
         Command::Show(args) => show(&args.folder),
     }
 }
@@ -211,24 +218,45 @@ fn clients(args: &ClientArgs) -> Result<(), Failure> {
     print(&args.names.iter().map(issue).collect::<Result<Vec<_>, Error>>()?)
 }
 
-fn nodes(args: &NodeArgs) -> Result<(), Failure> {
+fn nodes(args: &NodeArgs, file_source: Option<ValueSource>) -> Result<(), Failure> {
     let folder = Folder::open(&args.out.out)?;
     let names = match &args.cluster_file {
-        Some(file) => names_by_file(&folder, file, &args.ids)?,
+        Some(file) => match names_by_file(&folder, file, &args.ids) {
+            Ok(names) => names,
+            // The shell may export the variable for a cluster that has nothing to do with this CA.
+            Err(error) if file_source == Some(ValueSource::EnvVariable) => {
+                let line = format!("ignoring INDELIBLE_CLUSTER_FILE={}: {error}", file.display());
+                tracing::warn!("{}", harmless(line.as_bytes()));
+                names_by_authority(&folder, &args.ids)?
+            }
+            Err(FileError::Unusable(failure)) => return Err(failure),
+            Err(FileError::Mismatch(error)) => return Err(error.into()),
+        },
         None => names_by_authority(&folder, &args.ids)?,
     };
-    names.iter().try_for_each(|name| check_member_name(name))?;
     let issue =
         |(id, name): (&u16, &String)| Ok(row(name, folder.issue_member(NodeId(*id), name)?));
     print(&args.ids.iter().zip(&names).map(issue).collect::<Result<Vec<_>, Error>>()?)
 }
 
+/// The reason why a cluster file provides no certificate names.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error("{0}")]
+    Unusable(Failure),
+    /// Not yet a `Failure`, whose advice to create a new CA would be wrong for an ignored file.
+    #[error(transparent)]
+    Mismatch(#[from] Error),
+}
+
 /// Returns the names that the members of the cluster in `file` expect of the nodes with these ids.
-fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<String>, Failure> {
-    let (cluster, _id) = Cluster::read_with_id(file)?;
-    let access = Access::read(file)?;
+fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<String>, FileError> {
+    let unusable = |error| FileError::Unusable(Failure::from(error));
+    let (cluster, _id) = Cluster::read_with_id(file).map_err(unusable)?;
+    let access = Access::read(file).map_err(unusable)?;
     folder.check_belongs_to(authority_name(&cluster), &member_names(&cluster, &access))?;
-    Ok(ids.iter().map(|id| access.name_of(NodeId(*id)).into()).collect())
+    let names = ids.iter().map(|id| access.name_of(NodeId(*id)).into());
+    checked_names(names).map_err(FileError::Unusable)
 }
 
 /// Returns the default names of these nodes in the cluster for which the authority was created.
@@ -238,7 +266,11 @@ fn names_by_authority(folder: &Folder<'_>, ids: &[u16]) -> Result<Vec<String>, F
                     file with -f";
         Failure::new(Status::Config, line)
     })?;
-    Ok(ids.iter().map(|id| format!("node-{id}.{cluster}")).collect())
+    checked_names(ids.iter().map(|id| format!("node-{id}.{cluster}")))
+}
+
+fn checked_names(names: impl Iterator<Item = String>) -> Result<Vec<String>, Failure> {
+    names.map(|name| check_member_name(&name).map(|()| name)).collect()
 }
 
 fn row(name: &str, issued: Issued) -> (PathBuf, String) {

@@ -17,6 +17,7 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("network::certificates::a_rotation_leaves_nobody_out", rotation),
         test("network::certificates::only_a_restored_cluster_shares_the_authority", restored),
+        test("network::certificates::certs_node_ignores_an_unusable_variable", file_in_variable),
         test_if("network::certificates::authorities_of_openssl_sign", OPENSSL, authorities),
         test_if("network::certificates::a_useless_authority_changes_nothing", OPENSSL, useless),
         test_if("network::certificates::unsupported_files_are_explained", OPENSSL, unsupported),
@@ -96,6 +97,30 @@ async fn restored() -> Result<(), Failed> {
             shell(folder, "diff -r certs before")?;
         }
     }
+    Ok(())
+}
+
+/// Fails if an unusable file in `INDELIBLE_CLUSTER_FILE` stops `certs node` or is ignored silently,
+/// if the same file is ignored when passed with `-f`, or if a restored cluster's file is ignored.
+async fn file_in_variable() -> Result<(), Failed> {
+    let data = data()?;
+    let folder = data.path();
+    make(folder)?.success()?;
+    let unrelated = "cluster = \"hall\"\n[[node]]\nid = 0\naddress = \"127.0.0.1:1\"\n";
+    fs::write(folder.join("unrelated"), unrelated)?;
+    fs::write(folder.join("restored"), format!("{unrelated}tls_name = \"node-0.room\"\n"))?;
+    fs::write(folder.join("invalid"), "not TOML")?;
+    let issue = |file: &str, flags: &str| {
+        let mut command = indelible(&format!("certs node 3 {flags}"));
+        command.current_dir(folder).env("INDELIBLE_CLUSTER_FILE", file).run()
+    };
+    for (file, status) in [("unrelated", CONFIG), ("invalid", CONFIG), ("missing", MISSING)] {
+        let warning = format!("ignoring INDELIBLE_CLUSTER_FILE={file}");
+        let issued = issue(file, "")?.prints(0, "as node-3.room,")?.fails(0, &warning)?;
+        assert!(!issued.err.contains("new CA"), "{issued:?}");
+        issue(file, &format!("-f {file}"))?.fails(status, "")?;
+    }
+    assert_eq!(issue("restored", "")?.prints(0, "as node-3.hall,")?.err, "");
     Ok(())
 }
 
