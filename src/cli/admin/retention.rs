@@ -20,7 +20,8 @@ use crate::wire::retention::{History, RetentionHold, RetentionReport};
 /// Show or limit how much history the cluster keeps.
 ///
 /// By default a cluster keeps everything. Without flags, the command prints the policy, the first
-/// slot and the size of the history.
+/// slot and the size of the history. With the `all` service, the history includes chat messages,
+/// poll results and the events of every topic.
 ///
 /// --max-age and --max-bytes set a policy, replacing the previous one. The members then truncate
 /// the oldest history automatically. --before truncates the history once. The command prints what
@@ -90,6 +91,11 @@ const AGE_MIN: Duration = Duration::from_secs(1);
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// Warns an operator who means to truncate only the chat room of an `all` cluster.
+const SHARED_HISTORY: &str = "Truncation deletes the events of every topic, as well as chat \
+    messages and poll results. A key's current value is preserved only if it was written with \
+    keep=true.";
+
 impl RetentionArgs {
     fn order(&self) -> Option<Retain> {
         if self.resume {
@@ -132,13 +138,18 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
     if planned == current && !ends_hold {
         return Ok(before);
     }
-    write_line(&announce(&current, &planned))?;
     let cuts = planned.entries < current.entries || planned.policy != current.policy || ends_hold;
     let is_off = matches!(order, Retain::Policy(policy, _) if policy.is_off());
+    let is_destructive = cuts && !is_off;
+    let mut announcement = announce(&current, &planned);
+    if is_destructive && leader.cluster.runs_all() {
+        announcement = format!("{announcement} {SHARED_HISTORY}");
+    }
+    write_line(&announcement)?;
     let name = harmless(leader.cluster.short_name().as_bytes());
     let question =
         format!("Truncating the history of cluster \"{name}\" cannot be undone. Continue?");
-    if cuts && !is_off && !confirm::ask(&question) {
+    if is_destructive && !confirm::ask(&question) {
         return Err(Failure::new(Status::Failed, "canceled; nothing was changed"));
     }
     let is_decided = |kept: &Kept| match order {

@@ -24,6 +24,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("snapshots::retention::a_cut_frees_the_disks_and_readers_are_told", cut_once),
         test("snapshots::retention::members_and_backups_begin_at_the_base", by_size),
         test("snapshots::retention::an_idle_history_ages", by_age),
+        test("snapshots::retention::confirmation_warns_that_topics_are_truncated", topic_warning),
         test("snapshots::retention::verify_reads_no_cut_line", verify_after_cut),
         test("snapshots::retention::orders_that_cannot_be_followed_change_nothing", refusals),
         test("snapshots::retention::a_store_without_a_state_starts", returning::without_a_state),
@@ -81,6 +82,25 @@ async fn verify(cluster: &TestCluster) -> Result<(), Failed> {
 fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
     cluster.kill_all(&NODES);
     cluster.offline("audit node-0 node-1 node-2").run()?.success().map(drop)
+}
+
+/// Fails if a truncation or a policy on an `all` cluster does not mention topics, or if the warning
+/// appears for a cluster without topics or for a command that deletes nothing.
+async fn topic_warning() -> Result<(), Failed> {
+    let warns = |cluster: &TestCluster, flags: &str| -> Result<bool, Failed> {
+        let out = cluster.command(&format!("retention {flags}")).run()?.success()?;
+        Ok(out.contains("deletes the events of every topic"))
+    };
+    let all = TestCluster::running(1, &[]).await?;
+    all.send(&"hello\n".repeat(20))?;
+    assert!(warns(&all, "--before=15")? && warns(&all, "--max-age=90d")?);
+    assert!(!warns(&all, "")? && !warns(&all, "--off")?);
+    drop(all);
+
+    let chat = TestCluster::chat_alone(1, &[]).await?;
+    chat.send(&"hello\n".repeat(20))?;
+    assert!(!warns(&chat, "--before=15")?);
+    Ok(())
 }
 
 /// Fails if `verify` reads the cut lines that a member of `all` still stores, and may remove at any
