@@ -1,6 +1,6 @@
 //! The progress log of a node that cannot vote yet, because it founds a cluster, joins one, or
 //! replaces a lost store. The log shows which peers the node waits for, and what it is fetching. It
-//! also shows a node that fetches the slots of a damaged file, or whose log ends before its
+//! also shows a node that fetches the slots of a damaged file, or whose log has not reached its
 //! snapshot.
 //!
 //! An operator needs to know whether the recovery advances, or which machine must be started. So
@@ -22,6 +22,10 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a founding node first logs that it waits. Its peers usually start sooner.
 const FOUNDING_LOG_DELAY: Duration = Duration::from_secs(1);
 
+/// The delay before a leader first logs that it withholds its snapshot. If a majority is up to
+/// date, that state ends after one round trip.
+const WITHHELD_LOG_DELAY: Duration = Duration::from_secs(1);
+
 /// Logs the progress of a node that cannot vote yet.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryLog {
@@ -39,6 +43,8 @@ pub(crate) struct RecoveryLog {
     repair_logged: Option<Instant>,
     /// The time of the last line about a log that ends before the snapshot, while it still does.
     short_log_logged: Option<Instant>,
+    /// The time at which a leader next logs that it withholds its snapshot.
+    withheld_due: Option<Instant>,
 }
 
 impl RecoveryLog {
@@ -73,6 +79,7 @@ impl RecoveryLog {
     pub(crate) fn log(&mut self, node: &ServerNode, book: &AddressBook) {
         self.log_repair(node);
         self.log_short_log(node);
+        self.log_withheld_snapshot(node);
         let config = node.replica().config();
         if let Some(awaited) = node.replica().awaited_founders() {
             self.is_founding = true;
@@ -148,6 +155,29 @@ impl RecoveryLog {
                 replica.startup_snapshot_end().0
             );
         }
+    }
+
+    /// A node offers no snapshot that its log has not reached. If the leader's majority includes a
+    /// member that needs the snapshot, writes stop although the cluster looks healthy.
+    fn log_withheld_snapshot(&mut self, node: &ServerNode) {
+        let replica = node.replica();
+        if !(replica.is_behind_snapshot() && replica.is_leading()) {
+            return;
+        }
+        let now = Instant::now();
+        if now < *self.withheld_due.get_or_insert(now + WITHHELD_LOG_DELAY) {
+            return;
+        }
+        self.withheld_due = Some(now + REPEAT_INTERVAL);
+        tracing::warn!(
+            target: LOG_TARGET,
+            "this leader cannot send its snapshot to lagging members, because the snapshot is at \
+             slot {} but the log is decided only up to slot {}. Writes are blocked until a \
+             majority confirms the slots in between. Start all members (see \
+             docs/troubleshooting.md)",
+            replica.startup_snapshot_end().0,
+            replica.decided().0
+        );
     }
 
     fn log_founding(&mut self, own: NodeId, awaited: &BTreeSet<NodeId>, book: &AddressBook) {
