@@ -62,6 +62,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let others = lossy::names().chain(steps::names()).chain(polls::names());
     let containers = [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME]].concat();
     let others = others.chain([joins::NAME].iter().chain(&containers).map(|it| (*it).to_owned()));
+    let others = others.chain([systemd::deployment::NAME.to_owned()]);
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let test = |(group, name): (&str, String)| {
         let tools =

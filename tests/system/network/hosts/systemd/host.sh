@@ -1,7 +1,7 @@
 #!/bin/sh
 # host.sh FOLDER
-# Turns new mount and process namespaces into a machine with no user but root, and with the stand-in
-# for systemctl. Its disks are in FOLDER. All its processes end when the input closes.
+# Turns new mount and process namespaces into a machine with no user but root, and with the stand-ins
+# for systemctl and scp. Its disks are in FOLDER. All its processes end when the input closes.
 set -eu
 [ $$ = 1 ]
 here=$(cd "$(dirname "$0")" && pwd)
@@ -18,8 +18,8 @@ echo root:x:0: > etc/group
 
 mount -t tmpfs memory memory
 mkdir memory/upper memory/work memory/bin
-cp "$here/systemctl" memory/bin
-chmod 755 memory/bin/systemctl
+cp "$here/systemctl" "$here/scp" memory/bin
+chmod 755 memory/bin/*
 mount -t overlay -o lowerdir=/usr/bin,upperdir=memory/upper,workdir=memory/work bin /usr/bin
 mount --bind memory/bin /usr/local/bin
 mount -t tmpfs run /run

@@ -29,7 +29,7 @@ pub(super) struct Machine {
     pub(super) id: u16,
     /// The parent of the machine's first process.
     holder: Child,
-    /// The folder in which root works. All machines share it, and no other user can read it.
+    /// The folder in which root works. Machines may share it, but no other user can read it.
     work: PathBuf,
 }
 
@@ -67,7 +67,15 @@ impl Machine {
         let own = |script: String, before| {
             script.replace(&format!("{before}0"), &format!("{before}{}", self.id))
         };
-        self.run(&["@", "--id ", "indelible/", "node-"].into_iter().fold(script.to_owned(), own))
+        let prefixes = ["@", "--id ", "indelible/", "node-", "export ID="];
+        self.run(&prefixes.into_iter().fold(script.to_owned(), own))
+    }
+
+    /// Runs a script with the directory and the exported variables that the previous call left.
+    pub(super) fn run_in_session(&self, script: &str) -> Result<String, Failed> {
+        // Unlike a last line, the trap preserves the exit status of the script.
+        let save = r#"trap '{ export -p; echo "cd ${PWD@Q}"; } > /run/session' EXIT"#;
+        self.run(&format!("touch /run/session; . /run/session; {save}\n{script}"))
     }
 
     /// Like [`Machine::run_as_member`], but goes on after errors, as a terminal does with pasted
@@ -90,25 +98,4 @@ impl Machine {
     fn journal(&self) -> String {
         self.shell("cat /run/*.journal").run().map(|output| output.out).unwrap_or_default()
     }
-}
-
-/// Returns the first block of a page that has this text, without the language after its fence.
-pub(super) fn block<'p>(page: &'p str, text: &str) -> &'p str {
-    let found = page.split("```").skip(1).step_by(2).find(|block| block.contains(text));
-    let found = found.unwrap_or_else(|| panic!("no block of the page has {text:?}"));
-    found.trim_start_matches(char::is_alphabetic)
-}
-
-/// Returns the commands of the first block that has this text, as a script.
-pub(super) fn commands(page: &str, text: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for line in block(page, text).lines().map(str::trim_start).filter(|line| *line != "^C") {
-        match (line.strip_prefix(".. "), lines.last_mut()) {
-            (Some(said), Some(last)) => {
-                *last = format!("interrupt '{}' {last}", said.trim_end_matches(" .."))
-            }
-            _ => lines.push(line.trim_start_matches("# ").trim_start_matches("$ ").to_owned()),
-        }
-    }
-    lines.join("\n")
 }

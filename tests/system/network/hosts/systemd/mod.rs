@@ -1,6 +1,10 @@
 //! Runs the manual's recipes for systemd under TLS, with a stand-in for `systemctl`.
+//!
+//! `deployment` follows the manual in order. This file repeats single recipes, and makes mistakes.
 
+pub(super) mod deployment;
 mod machine;
+mod manual;
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,20 +17,13 @@ use super::network::Hosts;
 use super::{Scenario, id_in};
 use crate::support::need::Need;
 use crate::support::{PROGRAM, Run, exit, released};
-use machine::{Machine, block, commands};
-
-const RUNNING: &str = include_str!("../../../../../docs/running.md");
-const SECURITY: &str = include_str!("../../../../../docs/security.md");
-const BACKUP: &str = include_str!("../../../../../docs/backup.md");
-const LOCKS: &str = include_str!("../../../../../docs/locks.md");
+use machine::Machine;
+use manual::{DEPLOY, LOCKS, RUNNING, block, commands};
 
 pub(super) const NAME: &str = "systemd::the_recipes_work_as_printed";
 
 /// The flags with which root reaches the cluster as a client.
 const CLIENT: &str = "-f /etc/indelible/cluster.toml --certs certs/client-ann";
-
-/// A text of the commands that pin the cluster ID.
-const PIN: &str = "until indelible members";
 
 /// Returns what a scenario needs beside network namespaces.
 pub(super) fn needs(name: &str) -> &'static [Need] {
@@ -35,37 +32,51 @@ pub(super) fn needs(name: &str) -> &'static [Need] {
         Need::Program("useradd"),
         Need::Program("runuser"),
         Need::Program("systemd-analyze"),
+        Need::Program("curl"),
+        Need::Program("openssl"),
     ];
-    if name == NAME { NEEDS } else { &[] }
+    if [NAME, deployment::NAME].contains(&name) { NEEDS } else { &[] }
 }
 
 pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
-    let work = data.join("work");
-    (name == NAME).then(|| Box::pin(async move { recipes(&work).await }) as Scenario)
+    let data = data.to_owned();
+    match name {
+        NAME => Some(Box::pin(async move { recipes(&data.join("work")).await })),
+        deployment::NAME => Some(Box::pin(async move { deployment::run(&data).await })),
+        _ => None,
+    }
+}
+
+/// Makes a directory look like a clone of the repository after `make`.
+fn link_repository(directory: &Path) -> Result<(), Failed> {
+    fs::create_dir_all(directory.join("target/release"))?;
+    symlink(*PROGRAM, directory.join("target/release/indelible"))?;
+    Ok(symlink(Path::new(ROOT).join("packaging"), directory.join("packaging"))?)
 }
 
 async fn recipes(work: &Path) -> Result<(), Failed> {
     let hosts = Hosts::make(4)?;
-    fs::create_dir_all(work.join("target/release"))?;
+    link_repository(work)?;
     set_mode(work, 0o700)?;
-    symlink(*PROGRAM, work.join("target/release/indelible"))?;
-    symlink(Path::new(ROOT).join("packaging"), work.join("packaging"))?;
     fs::write(work.join("room.toml"), cluster_file("room", |_| String::new()))?;
     let named = |id| format!("tls_name = \"node-{id}.room\"\n");
     fs::write(work.join("room2.toml"), cluster_file("room2", named))?;
     let boot = |(id, place)| Machine::boot(id, &place, work);
     let machines: Vec<_> = (0..).zip(hosts.places()).map(boot).collect::<Result<_, _>>()?;
 
-    let example = commands(SECURITY, "certs client ann");
-    let certs: Vec<&str> = example.lines().filter(|line| line.starts_with("indelible ")).collect();
-    let certs = certs.join("\n") + "\nindelible certs node 3 --out certs";
-    machines[0].run(&format!("PATH=target/release:$PATH\n{certs}"))?;
+    machines[0].run(
+        "mkdir setup; ln -sr target/release/indelible packaging/*.service setup
+         setup/indelible certs make -f room.toml
+         setup/indelible certs client ann ops
+         setup/indelible certs node 3
+         ln -s certs/* .",
+    )?;
     for machine in &machines {
         install(machine)?;
     }
     let first_id = pin(&machines[..3])?;
     say(&machines[0], "first").await?;
-    changes_nothing(&machines[0], &commands(RUNNING, "useradd --system --home-dir"))?;
+    changes_nothing(&machines[0], &INSTALLATION.map(|text| block(DEPLOY, text)).concat())?;
     other_id(&machines, &first_id)?;
     folders(&machines[0]).await?;
     nightly_backup(&machines[0])?;
@@ -84,22 +95,24 @@ fn cluster_file(name: &str, more: fn(u16) -> String) -> String {
     format!("cluster = \"{name}\"\nservice = \"all\"\n[tls]\nadmins = [\"ops\"]\n{nodes}")
 }
 
+/// Identifies the blocks that set up a member. The last one creates the store and starts the node.
+const INSTALLATION: [&str; 5] =
+    ["export ID=", "useradd", "install -D", "Type=oneshot", "indelible format"];
+
 /// Sets a machine up, and starts its member if that is one of the first three.
 fn install(machine: &Machine) -> Result<(), Failed> {
-    let steps = commands(RUNNING, "useradd --system --home-dir");
-    let (setup, creation) = steps.split_at(steps.find("runuser").ok_or("no `format`")?);
-    machine.run(setup)?;
-    machine.run_as_member(&commands(SECURITY, "/etc/indelible/certs"))?;
-    machine.run(&commands(BACKUP, "/var/backups/indelible"))?;
-    if machine.id < 3 {
-        machine.run_as_member(creation)?;
-    }
-    Ok(())
+    let [setup @ .., start] = INSTALLATION.map(|text| block(DEPLOY, text));
+    let start = if machine.id < 3 { start } else { "" };
+    machine.run_as_member(&(setup.concat() + start)).map(drop)
+}
+
+fn pin_commands() -> String {
+    variables() + block(DEPLOY, "--with-id")
 }
 
 /// Pins the id on each machine, and returns it. Fails if a cluster file then has any other.
 fn pin(machines: &[Machine]) -> Result<String, Failed> {
-    let steps = typed(PIN);
+    let steps = pin_commands();
     for machine in machines {
         machine.run(&steps)?;
         changes_nothing(machine, &steps)?;
@@ -130,9 +143,8 @@ fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
     let spare = &machines[3];
     machines[0].run("cp /etc/indelible/cluster.toml pinned.toml")?;
     spare.run(&format!("sed s/{id}/{:032}/ pinned.toml > /etc/indelible/cluster.toml", 1))?;
-    changes_nothing(spare, &typed(PIN))?;
+    changes_nothing(spare, &pin_commands())?;
     spare.shell(&typed("indelible join 3")).run()?.prints(1, NAMED)?;
-    add_unit(spare, "indelible-backup", block(BACKUP, "Type=oneshot"))?;
     assert_eq!(spare.paste("systemctl start indelible-backup; ls /var/backups/indelible")?, "");
     let replace = "indelible replace 1 --store /srv/1 --address 10.0.0.4:7000 --certs certs/node-1";
     spare.run(&format!("{}; interrupt '{NAMED}' {replace}", variables()))?;
@@ -202,9 +214,9 @@ fn add_unit(machine: &Machine, name: &str, text: &str) -> Result<(), Failed> {
 /// Fails if a second backup of a day has the name of the first, if a failed one is not retried, or
 /// if old backups stay although they are of this cluster, or go although they are of another.
 fn nightly_backup(machine: &Machine) -> Result<(), Failed> {
-    let unit = block(BACKUP, "Type=oneshot");
+    let unit = machine.run("cat /etc/systemd/system/indelible-backup.service")?;
     assert!(unit.contains("\nRestart=on-failure\n"));
-    add_unit(machine, "indelible-backup", unit)?;
+    add_unit(machine, "indelible-backup", &unit)?;
     let start = "systemctl start indelible-backup";
     let files = machine.run(&format!("{start}; {start}; ls /var/backups/indelible"))?;
     assert_eq!(files.lines().count(), 2, "{files}");
@@ -286,9 +298,7 @@ async fn restore(machines: &[Machine], former_id: &str) -> Result<(), Failed> {
         changes_nothing(machine, &preparation)?;
     }
     let advice = first.shell(&asking).run()?.fails(exit::USAGE, "Add --first-slot ")?.err;
-    let slot = advice.split("Add --first-slot ").nth(1).and_then(|rest| rest.split(' ').next());
-    let restoration =
-        asking.replace(" < ", &format!(" --first-slot {} < ", slot.ok_or("no suggestion")?));
+    let restoration = asking.replace(" < ", &format!(" {} < ", suggested_flag(&advice)?));
     first.run(&format!("echo INDELIBLE_CLUSTER_ID={former_id} >> /etc/default/indelible"))?;
     for machine in &machines[..3] {
         machine.run_as_member(&restoration)?;
@@ -302,6 +312,12 @@ async fn restore(machines: &[Machine], former_id: &str) -> Result<(), Failed> {
     first.run("systemctl start indelible-backup; grep 'backup: room2,' /run/*.journal").map(drop)
 }
 
+/// Returns the `--first-slot` flag that an error of `restore` suggests.
+fn suggested_flag(advice: &str) -> Result<String, Failed> {
+    let slot = advice.split("Add --first-slot ").nth(1).and_then(|rest| rest.split(' ').next());
+    Ok(format!("--first-slot {}", slot.ok_or(advice)?))
+}
+
 /// Fails if release 0.5.0 refuses the cluster file after the pin is removed.
 async fn downgrade(machine: &Machine) -> Result<(), Failed> {
     let release = released::release("0.5.0");
@@ -313,7 +329,7 @@ async fn downgrade(machine: &Machine) -> Result<(), Failed> {
     machine
         .run_as_member(&format!("{}; systemctl restart indelible@0", install(release.program)))?;
     machine.wait(&format!("{} | grep -F 0.5.0", follows(machine.id))).await?;
-    machine.run(&(install(*PROGRAM) + "\n" + &typed(PIN))).map(drop)
+    machine.run(&(install(*PROGRAM) + "\n" + &pin_commands())).map(drop)
 }
 
 /// Fails if pinned members that may create their stores found a cluster.
