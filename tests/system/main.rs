@@ -19,6 +19,7 @@ mod api;
 mod backups;
 mod cli;
 mod consensus;
+mod filters;
 mod library;
 mod master;
 mod membership;
@@ -166,6 +167,7 @@ fn tests() -> Vec<Trial> {
         need::tests(),
         processes::tests(),
         tier::tests(),
+        filters::tests(),
         api::tests(),
         backups::tests(),
         cli::tests(),

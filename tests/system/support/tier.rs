@@ -39,7 +39,8 @@ const QUICK: &[&str] = &[
     // The simulator.
     "consensus::seeds::simulated_clusters_pass",
     "consensus::seeds::simulated_logs_pass",
-    // This list.
+    // The lists of test names, including this one.
+    "filters::every_listed_name_matches_a_test",
     "support::tier::quick_tests_exist_and_need_only_build_tools",
 ];
 
