@@ -93,8 +93,8 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Warns an operator who means to truncate only the chat room of an `all` cluster.
 const SHARED_HISTORY: &str = "Truncation deletes the events of every topic, as well as chat \
-    messages and poll results. A key's current value is preserved only if it was written with \
-    keep=true.";
+    messages and poll results. The current values of keys are preserved, as is a topic's latest \
+    event if it was appended with keep=true.";
 
 impl RetentionArgs {
     fn order(&self) -> Option<Retain> {
