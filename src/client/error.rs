@@ -3,6 +3,8 @@
 //! [`Error`] is released and gets no new variants, so later causes are stored as numbers in
 //! [`Error::TooLong`]. Only this file knows these numbers: other code asks for the [`ErrorKind`].
 
+use std::fmt;
+
 use crate::rsm::Shortage;
 use crate::wire::frame::BODY_BYTES_MAX;
 
@@ -19,7 +21,7 @@ const LOST: usize = 1001;
 ///
 /// Match on [`Error::kind`] to learn the cause. Ask [`Error::may_have_been_applied`] before you
 /// submit a command again.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The cluster has forgotten this session, so it is unknown whether the request was applied.
     #[error("the cluster no longer has a record of this session")]
@@ -132,6 +134,21 @@ impl Error {
     }
 }
 
+/// Prints the [`ErrorKind`] of a cause that is stored as a number, so that `unwrap` reports a full
+/// disk as `DiskFull`.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::UnknownSession => f.write_str("UnknownSession"),
+            Error::Closed => f.write_str("Closed"),
+            Error::TooLong(bytes) => match self.kind() {
+                ErrorKind::RequestTooLong => f.debug_tuple("TooLong").field(bytes).finish(),
+                kind => write!(f, "{kind:?}"),
+            },
+        }
+    }
+}
+
 impl ErrorKind {
     /// Returns false only if no copy of the command was applied, and none can be.
     pub(super) fn may_have_been_applied(self) -> bool {
@@ -206,6 +223,16 @@ mod tests {
         }
         let constants = [Error::REPLY_TOO_LONG, Error::DISK_FULL, Error::HISTORY_GONE];
         assert_eq!(constants, [0, 1, 1000].map(Error::TooLong));
+    }
+
+    /// Fails if `unwrap` reports another cause as `TooLong`, or omits the size of a long request.
+    #[test]
+    fn debug_output_names_the_real_cause() {
+        let errors = [0, 1, 2, 3, 4, 1000, 1001, 200_000].map(Error::TooLong);
+        let expected = "[ReplyTooLong, DiskFull, HistoryIndexFull, LocksFull, SessionsFull, \
+                        HistoryGone, HistoryLost, TooLong(200000)]";
+        assert_eq!(format!("{errors:?}"), expected);
+        assert_eq!(format!("{:?}", leased::Error::from(Error::DISK_FULL)), "Client(DiskFull)");
     }
 
     /// Fails if a timeout counts as proof that nothing happened, or if a failed query hides the

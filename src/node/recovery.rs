@@ -12,6 +12,7 @@
 //! A snapshot that is ahead of the log's decided mark restores the state, but does not advance the
 //! log: see `paxos::replica::snapshot_ahead`.
 
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ use crate::rsm::{
 };
 
 /// The reason why a node stops or does not start. Every error is final.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 pub enum Error<E> {
     /// The log failed.
     #[error(transparent)]
@@ -110,6 +111,42 @@ pub enum Error<E> {
          exits\" in docs/troubleshooting.md"
     )]
     Differs(Box<Difference>),
+}
+
+/// Prints a fork, which is stored as [`Error::Forgot`] without a count, as `Forked`.
+impl<E: fmt::Debug> fmt::Debug for Error<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Log(error) => f.debug_tuple("Log").field(error).finish(),
+            Error::Shelf(error) => f.debug_tuple("Shelf").field(error).finish(),
+            Error::NoSnapshot(slot) => f.debug_tuple("NoSnapshot").field(slot).finish(),
+            Error::LostSlots(slots) => f.debug_tuple("LostSlots").field(slots).finish(),
+            Error::Forgot { node, by, told: 0, held } => f
+                .debug_struct("Forked")
+                .field("node", node)
+                .field("by", by)
+                .field("held", held)
+                .finish(),
+            Error::Forgot { node, by, told, held } => f
+                .debug_struct("Forgot")
+                .field("node", node)
+                .field("by", by)
+                .field("told", told)
+                .field("held", held)
+                .finish(),
+            Error::Replaced(node) => f.debug_tuple("Replaced").field(node).finish(),
+            Error::Unadmitted { node, by, members } => f
+                .debug_struct("Unadmitted")
+                .field("node", node)
+                .field("by", by)
+                .field("members", members)
+                .finish(),
+            Error::Removed { node, since } => {
+                f.debug_struct("Removed").field("node", node).field("since", since).finish()
+            }
+            Error::Differs(difference) => f.debug_tuple("Differs").field(difference).finish(),
+        }
+    }
 }
 
 /// Describes a peer's evidence against this store, and the remedy that it justifies.
@@ -418,6 +455,15 @@ mod tests {
             for text in ["cannot tell which", "clone", "Keep ", "`indelible audit "] {
                 assert!(advice.contains(text), "{advice}");
             }
+        }
+    }
+
+    /// Fails if `unwrap` reports conflicting logs as lost votes, or lost votes as a fork.
+    #[test]
+    fn debug_output_distinguishes_a_fork_from_a_rollback() {
+        for (told, held, name) in [(9, 7, "Forgot"), (0, 7, "Forked"), (0, 0, "Forked")] {
+            let error = Error::<String>::Forgot { node: NodeId(1), by: NodeId(2), told, held };
+            assert!(format!("{error:?}").starts_with(name), "{error:?}");
         }
     }
 
