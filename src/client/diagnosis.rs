@@ -15,6 +15,12 @@ use crate::wire::client::Role;
 pub(crate) const LIST_ALL: &str =
     "list the addresses of all members, each under the correct node ID";
 
+/// The end of a message whose cause is not known yet.
+pub(crate) const STATUS_HINT: &str = " (see `indelible status -f FILE`)";
+
+/// The symptom of a command that has found no leader.
+pub(crate) const NO_LEADER: &str = "timed out waiting for the leader";
+
 /// The state of the voting members.
 #[derive(Debug)]
 pub(crate) struct Diagnosis {

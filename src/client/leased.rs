@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, oneshot};
 
-use super::{Client, ErrorKind, Notice, Options, Refused, Reply, Ticket};
+use super::{Client, ErrorKind, Notice, Options, Refused, Reply, STATUS_HINT, Ticket};
 use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
@@ -19,10 +19,7 @@ use crate::wire::service_message::ServiceMessage;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No answer arrived in time.
-    #[error(
-        "no quorum responded within {} (see `indelible status -f FILE`)",
-        humantime::format_duration(*.0)
-    )]
+    #[error("{}{}", describe_silence(*.0), STATUS_HINT)]
     Silent(Duration),
     /// The session has ended. The locks of the session are free or belong to another session.
     #[error("the session expired; another client may now hold its locks")]
@@ -39,6 +36,11 @@ pub enum Error {
     /// No answer arrived in time, and a member refuses this client.
     #[error("{}", .0.cause)]
     Refused(Refused),
+}
+
+/// Returns the symptom of [`Error::Silent`].
+pub(crate) fn describe_silence(timeout: Duration) -> String {
+    format!("no quorum responded within {}", humantime::format_duration(timeout))
 }
 
 impl Error {

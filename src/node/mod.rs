@@ -130,6 +130,8 @@ pub(crate) use compaction::{SnapshotJob, SpillJob, replay_spilled};
 pub(crate) use handover::grouped;
 pub(crate) use history_repair::Unrepaired;
 pub(crate) use recovery::{StoredFiles, has_dropped_state, replay_stored};
+#[cfg(feature = "cli")]
+pub(crate) use recovery::{describe_no_snapshot, describe_replaced};
 pub(crate) use settings::Settings;
 pub(crate) use status::{Page, Unreadable};
 pub(crate) use step::{Host, NodeInput, Ready, Step};

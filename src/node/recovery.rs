@@ -27,6 +27,7 @@ use crate::rsm::{
     Archive, ArchiveError, ArchiveStore, Executor, Extent, MemoryArchive, SnapshotBytes,
     StateMachine,
 };
+use crate::text::advised::Advised;
 
 /// The reason why a node stops or does not start. Every error is final.
 #[derive(Clone, thiserror::Error)]
@@ -38,11 +39,7 @@ pub enum Error<E> {
     #[error(transparent)]
     Shelf(#[from] Arc<ArchiveError>),
     /// The log starts at this slot, and no intact snapshot covers the earlier slots.
-    #[error(
-        "the log starts at slot {0}, but no intact snapshot covers the earlier slots, so this node \
-         has lost part of its history. Move the store directory away (do not delete it), and \
-         recover the node with `indelible replace ID -f FILE --store DIR`"
-    )]
+    #[error("{}", describe_no_snapshot(*.0))]
     NoSnapshot(Slot),
     /// The log has lost these decided slots, and there is no other member to fetch them from.
     #[error(
@@ -67,13 +64,7 @@ pub enum Error<E> {
         held: u64,
     },
     /// A newer store of the same node has replaced this one.
-    #[error(
-        "this store has been replaced by a newer store of node {}, which now votes in its place. \
-         Start the node on the newer store. If that store is lost, move this directory away and \
-         run `indelible replace {} -f FILE --store DIR`. Keep this directory until `indelible \
-         audit STORE...` has verified the other stores",
-        .0.0, .0.0
-    )]
+    #[error("{}", describe_replaced(*.0))]
     Replaced(NodeId),
     /// This store is empty, but another member has recorded an earlier store of this node.
     #[error(
@@ -147,6 +138,30 @@ impl<E: fmt::Debug> fmt::Debug for Error<E> {
             Error::Differs(difference) => f.debug_tuple("Differs").field(difference).finish(),
         }
     }
+}
+
+/// Returns the message of [`Error::NoSnapshot`].
+pub(crate) fn describe_no_snapshot(start: Slot) -> Advised {
+    let symptom = format!(
+        "the log starts at slot {start}, but no intact snapshot covers the earlier slots, so this \
+         node has lost part of its history"
+    );
+    let advice = "Move the store directory away (do not delete it), and recover the node with \
+                  `indelible replace ID -f FILE --store DIR`";
+    Advised { symptom, advice: advice.to_owned() }
+}
+
+/// Returns the message of [`Error::Replaced`].
+pub(crate) fn describe_replaced(NodeId(node): NodeId) -> Advised {
+    let symptom = format!(
+        "this store has been replaced by a newer store of node {node}, which now votes in its place"
+    );
+    let advice = format!(
+        "Start the node on the newer store. If that store is lost, move this directory away and \
+         run `indelible replace {node} -f FILE --store DIR`. Keep this directory until `indelible \
+         audit STORE...` has verified the other stores"
+    );
+    Advised { symptom, advice }
 }
 
 /// Describes a peer's evidence against this store, and the remedy that it justifies.

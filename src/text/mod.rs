@@ -6,6 +6,7 @@
 //! for files with chat messages, which may hold any bytes. [`Lines`] is for input that is still
 //! arriving, and [`Reader`] reads such input from a file or a pipe.
 
+pub(crate) mod advised;
 pub mod escape;
 pub(crate) mod holes;
 pub(crate) mod search;

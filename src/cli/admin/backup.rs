@@ -11,6 +11,7 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::shell::quote_os;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
+use crate::client::NO_LEADER;
 use crate::cluster::{Cluster, RENUMBER};
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
@@ -331,6 +332,10 @@ impl From<backup::Error> for Failure {
         let status = match error {
             backup::Error::Store(error) => return Failure::from(error),
             backup::Error::Shelf(error) => return Failure::archive(&error),
+            // This variant is released, so only its text says what has timed out.
+            backup::Error::Unanswered { what, .. } if what.starts_with(NO_LEADER) => {
+                return unanswered::no_leader();
+            }
             // A majority may have answered, so the errors of the others need not be the cause.
             backup::Error::Unanswered { what, .. } => return unanswered::no_quorum(&what),
             backup::Error::Refused(refusal) => {

@@ -51,10 +51,7 @@ pub(crate) fn run(args: &ClockArgs) -> Result<(), Failure> {
 async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> {
     let identity = ClusterIdentity::of(cluster);
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
-    let no_leader = || {
-        unanswered::no_quorum("timed out waiting for the leader (see `indelible status -f FILE`)")
-    };
-    let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
+    let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(unanswered::no_leader)?;
     let unknown = "timed out waiting for a majority of the members to report their system time \
                    (members older than release 0.4.0 do not report it)";
     let before = wait_until(&mut leader, |_| true, unknown).await?;

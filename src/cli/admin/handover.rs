@@ -48,16 +48,14 @@ pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
 async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let to = to.map(|id| member(cluster, id)).transpose()?;
-    let no_leader = || {
-        unanswered::no_quorum("timed out waiting for the leader (see `indelible status -f FILE`)")
-    };
-    let (mut leader, before) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
+    let (mut leader, before) =
+        wait_for_leader(cluster, None).await.ok_or_else(unanswered::no_leader)?;
     if to == Some(before.node) {
         return Ok(format!("{} already", describe_leader(&mut leader, &before).await));
     }
     let start = request_transfer(&mut leader, to, cluster.election).await?;
     let (mut leader, after) =
-        wait_for_leader(cluster, before.ballot).await.ok_or_else(no_leader)?;
+        wait_for_leader(cluster, before.ballot).await.ok_or_else(unanswered::no_leader)?;
     let took = start.elapsed().as_millis();
     Ok(format!("{}, after {took} ms", describe_leader(&mut leader, &after).await))
 }

@@ -218,9 +218,7 @@ impl Leader {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(unanswered::no_quorum(
-            "timed out waiting for the leader (see `indelible status -f FILE`)",
-        ))
+        Err(unanswered::no_leader())
     }
 }
 

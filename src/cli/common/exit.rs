@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use super::{logging, name_mismatch};
+use crate::client::STATUS_HINT;
 use crate::cluster;
 use crate::net::tls;
 use crate::node;
@@ -14,6 +15,7 @@ use crate::rsm::ArchiveError;
 use crate::server;
 use crate::storage::disk::{access, verdict};
 use crate::storage::wal;
+use crate::text::advised::Advised;
 use crate::tools::local;
 
 /// The table of exit statuses in `--help`.
@@ -72,32 +74,70 @@ pub enum Status {
 /// because the reader may have missed a verdict.
 const BROKEN_PIPE: u8 = 128 + 13;
 
+/// The causes of a failure that a command acts on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// A request got no response. A diagnosis should find out why.
+    Unanswered,
+    /// A diagnosis has confirmed that no majority responds.
+    NoQuorum,
+    /// This process's certificate is not valid yet.
+    CertificateNotYetValid,
+}
+
+/// The part of a message that follows the symptom.
+#[derive(Debug)]
+enum Advice {
+    /// A pointer to `indelible status`.
+    SeeStatus,
+    Sentence(String),
+}
+
 /// The reason why a command has failed: one line, and an exit status.
 #[derive(Debug)]
 pub struct Failure {
     code: u8,
-    /// `None` if the reason was printed already.
-    line: Option<String>,
-    /// Whether the line blames a missing quorum, so that a diagnosis should add the cause.
-    blames_quorum: bool,
+    cause: Option<Cause>,
+    /// What went wrong; `None` if that was printed already.
+    symptom: Option<String>,
+    advice: Vec<Advice>,
+}
+
+fn one_line(text: impl fmt::Display) -> String {
+    text.to_string().replace('\n', " ")
 }
 
 impl Failure {
     /// Returns a failure with this status and reason.
     pub fn new(status: Status, line: impl fmt::Display) -> Failure {
-        let line = line.to_string().replace('\n', " ");
-        Failure { code: status as u8, line: Some(line), blames_quorum: false }
+        Failure::silent(status as u8).with_symptom(line)
     }
 
     /// Returns a failure whose reason was printed already.
     #[must_use]
     pub fn silent(code: u8) -> Failure {
-        Failure { code, line: None, blames_quorum: false }
+        Failure { code, cause: None, symptom: None, advice: Vec::new() }
     }
 
-    /// Returns the same failure with one more sentence.
-    pub(crate) fn and(self, sentence: impl fmt::Display) -> Failure {
-        Failure { line: Some(format!("{self}. {sentence}")), ..self }
+    fn advised(status: Status, message: Advised) -> Failure {
+        Failure::new(status, message.symptom).and(message.advice)
+    }
+
+    /// Returns the same failure with one more sentence of advice.
+    pub(crate) fn and(mut self, sentence: impl fmt::Display) -> Failure {
+        self.advice.push(Advice::Sentence(one_line(sentence)));
+        self
+    }
+
+    /// Returns the same failure with a pointer to `indelible status`.
+    pub(super) fn and_see_status(mut self) -> Failure {
+        self.advice.push(Advice::SeeStatus);
+        self
+    }
+
+    /// Replaces the symptom, and keeps the advice.
+    pub(crate) fn with_symptom(self, symptom: impl fmt::Display) -> Failure {
+        Failure { symptom: Some(one_line(symptom)), ..self }
     }
 
     /// Returns the same failure with another exit status.
@@ -106,14 +146,22 @@ impl Failure {
         Failure { code, ..self }
     }
 
-    /// Records that the failure blames a missing quorum.
-    pub(crate) fn blaming_quorum(self) -> Failure {
-        Failure { blames_quorum: true, ..self }
+    pub(super) fn with_cause(self, cause: Cause) -> Failure {
+        Failure { cause: Some(cause), ..self }
     }
 
-    /// Returns the symptom, if the failure blames a missing quorum.
+    pub(crate) fn is_caused_by(&self, cause: Cause) -> bool {
+        self.cause == Some(cause)
+    }
+
+    /// Returns the message without the advice.
+    pub(crate) fn symptom(&self) -> &str {
+        self.symptom.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the symptom, if the failure blames a missing quorum and has no diagnosis yet.
     pub(crate) fn quorum_symptom(&self) -> Option<&str> {
-        if self.blames_quorum { self.line.as_deref() } else { None }
+        self.is_caused_by(Cause::Unanswered).then(|| self.symptom())
     }
 
     pub(crate) fn code(&self) -> u8 {
@@ -121,8 +169,8 @@ impl Failure {
     }
 
     /// Returns the reason, unless it was printed already.
-    pub(crate) fn reason(&self) -> Option<&str> {
-        self.line.as_deref()
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.symptom.is_some().then(|| self.to_string())
     }
 
     /// Whether the failure has this exit status.
@@ -161,10 +209,10 @@ impl Failure {
     }
 
     pub(crate) fn report(&self) -> ExitCode {
-        if let Some(reason) = &self.line {
-            let reason = match name_mismatch::advice(reason) {
+        if let Some(reason) = self.reason() {
+            let reason = match name_mismatch::advice(&reason) {
                 Some(advice) => format!("{reason}. {advice}"),
-                None => reason.clone(),
+                None => reason,
             };
             // With `lock -E 0`, a busy lock is an expected outcome.
             logging::print_failure(&reason, self.code != 0);
@@ -175,7 +223,11 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.line.as_deref().unwrap_or_default())
+        f.write_str(self.symptom())?;
+        self.advice.iter().try_for_each(|advice| match advice {
+            Advice::SeeStatus => f.write_str(STATUS_HINT),
+            Advice::Sentence(sentence) => write!(f, ". {sentence}"),
+        })
     }
 }
 
@@ -207,6 +259,9 @@ impl From<tls::Error> for Failure {
     fn from(error: tls::Error) -> Failure {
         match error {
             tls::Error::Missing(line) => Failure::new(Status::Missing, line),
+            tls::Error::Wrong(_) if error.is_not_yet_valid() => {
+                Failure::new(Status::Config, error).with_cause(Cause::CertificateNotYetValid)
+            }
             tls::Error::Wrong(line) => Failure::new(Status::Config, line),
             tls::Error::Cluster(error) => Failure::from(error),
         }
@@ -224,9 +279,10 @@ impl From<wal::Error> for Failure {
             wal::Error::Foreign { .. }
             | wal::Error::Newer { .. }
             | wal::Error::OtherMembers { .. } => Status::Config,
-            wal::Error::Damaged { .. } | wal::Error::Full { .. } | wal::Error::Io { .. } => {
-                Status::Disk
+            wal::Error::Damaged { path, what } => {
+                return Failure::advised(Status::Disk, wal::Error::describe_damage(path, what));
             }
+            wal::Error::Full { .. } | wal::Error::Io { .. } => Status::Disk,
         };
         Failure::new(status, error)
     }
@@ -269,10 +325,16 @@ impl From<node::Error<wal::Error>> for Failure {
                      `indelible replace ID -f FILE --store DIR`",
                 ),
             },
-            node::Error::Replaced(_)
-            | node::Error::Unadmitted { .. }
-            | node::Error::Removed { .. } => Failure::new(Status::Config, error),
-            node::Error::NoSnapshot(_) | node::Error::LostSlots(_) | node::Error::Forgot { .. } => {
+            node::Error::Replaced(id) => {
+                Failure::advised(Status::Config, node::describe_replaced(id))
+            }
+            node::Error::Unadmitted { .. } | node::Error::Removed { .. } => {
+                Failure::new(Status::Config, error)
+            }
+            node::Error::NoSnapshot(start) => {
+                Failure::advised(Status::Disk, node::describe_no_snapshot(start))
+            }
+            node::Error::LostSlots(_) | node::Error::Forgot { .. } => {
                 Failure::new(Status::Disk, error)
             }
             node::Error::Differs(difference) => {

@@ -1,14 +1,16 @@
 //! Builds the error message and exit status for a request that was refused or timed out.
 
-use super::exit::{Failure, Status};
-use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, obstacle};
+use std::time::Duration;
+
+use super::exit::{Cause, Failure, Status};
+use crate::client::{
+    Client, Diagnosis, Error, ErrorKind, LinkError, NO_LEADER, Refused, STATUS_HINT, leased,
+    obstacle,
+};
 use crate::cluster::Cluster;
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 use crate::wire::reason::{Kind, Reason, readable};
-
-/// The end of a symptom whose cause is not known yet.
-const STATUS_HINT: &str = " (see `indelible status -f FILE`)";
 
 /// Runs the calls of a command to their end. A failure is [`explained`].
 pub(crate) fn run<T>(
@@ -51,7 +53,7 @@ pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
     if diagnosis.has_majority() {
         return with_advice("the request timed out, and its outcome is unknown", &diagnosis);
     }
-    with_advice(symptom, &diagnosis)
+    with_advice(symptom, &diagnosis).with_cause(Cause::NoQuorum)
 }
 
 /// Like [`diagnosed`], for a symptom that holds even if a majority answers.
@@ -61,19 +63,25 @@ pub(crate) async fn explained(cluster: &Cluster, failure: Failure) -> Failure {
 }
 
 /// Returns the failure with this symptom, and the cause and the remedy that the diagnosis finds.
+/// It has no pointer to `status`, because a diagnosis reports what that command would show.
 pub(crate) fn with_advice(symptom: &str, diagnosis: &Diagnosis) -> Failure {
     let advice = harmless(diagnosis.advice().as_bytes());
-    Failure::new(status_of_diagnosis(diagnosis), format!("{}. {advice}", without_hint(symptom)))
-}
-
-/// Removes the pointer to `status`, because a diagnosis reports what that command would show.
-fn without_hint(symptom: &str) -> &str {
-    symptom.strip_suffix(STATUS_HINT).unwrap_or(symptom)
+    Failure::new(status_of_diagnosis(diagnosis), symptom).and(advice)
 }
 
 /// Returns the failure of a command that found no majority. Only a diagnosis adds a remedy.
 pub(crate) fn no_quorum(symptom: &str) -> Failure {
-    Failure::new(Status::Unavailable, symptom).blaming_quorum()
+    Failure::new(Status::Unavailable, symptom).with_cause(Cause::Unanswered)
+}
+
+/// Returns the failure of a command that found no leader.
+pub(crate) fn no_leader() -> Failure {
+    no_quorum(NO_LEADER).and_see_status()
+}
+
+/// Returns the failure of a lock or poll request that got no response within `timeout`.
+pub(crate) fn timed_out(timeout: Duration) -> Failure {
+    no_quorum(&leased::describe_silence(timeout)).and_see_status()
 }
 
 /// Returns the failure of a command that asked each member and got these errors.
@@ -164,7 +172,6 @@ pub(crate) fn refused(refused: &Refused, what: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::leased;
     use crate::rsm::Caller;
 
     /// Fails if a known cause is reported as a missing quorum, or if the exit status suggests a
@@ -186,13 +193,13 @@ mod tests {
     /// Fails if a timeout gets no diagnosis, or if a diagnosis is decided by the text of a failure.
     #[test]
     fn only_a_missing_quorum_is_diagnosed() {
-        let silent = leased::Error::Silent(std::time::Duration::from_secs(2));
+        let silent = leased::Error::Silent(Duration::from_secs(2));
         let plain = Failure::new(Status::Unavailable, &silent);
         assert_eq!(plain.quorum_symptom(), None);
-        let symptom = "no quorum responded within 2s (see `indelible status -f FILE`)";
+        let line = "no quorum responded within 2s (see `indelible status -f FILE`)";
         let timed_out = Failure::from(silent);
-        assert_eq!(timed_out.quorum_symptom(), Some(symptom));
-        assert_eq!(timed_out.to_string(), symptom);
+        assert_eq!(timed_out.quorum_symptom(), Some("no quorum responded within 2s"));
+        assert_eq!([timed_out.to_string(), plain.to_string()], [line; 2]);
         assert_eq!(Failure::from(leased::Error::Over).quorum_symptom(), None);
         assert_eq!(no_quorum("no member leads").quorum_symptom(), Some("no member leads"));
     }
@@ -232,10 +239,18 @@ mod tests {
         assert!(by_members([&plain], "0 of 2").is(Status::Config));
     }
 
+    /// Fails if the pointer is part of the symptom, which a diagnosis keeps.
     #[test]
     fn a_diagnosis_replaces_the_pointer_to_status() {
-        let silent = leased::Error::Silent(std::time::Duration::from_secs(2)).to_string();
-        assert_eq!(without_hint(&silent), "no quorum responded within 2s");
-        assert_eq!(without_hint("cannot reach any replica"), "cannot reach any replica");
+        assert_eq!(no_leader().to_string(), format!("{NO_LEADER}{STATUS_HINT}"));
+        assert_eq!(no_leader().quorum_symptom(), Some(NO_LEADER));
+    }
+
+    /// Fails if a period in a path ends the symptom, or if a new symptom drops the advice.
+    #[test]
+    fn a_failure_keeps_its_symptom_and_advice_separate() {
+        let failure = Failure::new(Status::Disk, "vol. 1 is corrupted").and("Replace it");
+        assert_eq!(failure.symptom(), "vol. 1 is corrupted");
+        assert_eq!(failure.with_symptom("it is lost").to_string(), "it is lost. Replace it");
     }
 }

@@ -105,7 +105,7 @@ impl Output {
     /// Returns the failure of a call that got no answer. A timeout awaits [`Output::diagnosed`].
     pub(super) fn failed(self, error: &Error) -> Failure {
         match error {
-            Error::Silent(_) => unanswered::no_quorum(&error.to_string()),
+            Error::Silent(timeout) => unanswered::timed_out(*timeout),
             _ => self.ended(Status::from(error), &error.to_string()),
         }
     }
@@ -143,7 +143,7 @@ impl Output {
     pub(super) fn reported(self, failure: Failure) -> Failure {
         match failure.reason() {
             Some(why) if self.json && self.has_command => {
-                print_json_stderr(&failure_object(failure.code(), why));
+                print_json_stderr(&failure_object(failure.code(), &why));
                 Failure::silent(failure.code())
             }
             Some(_) | None => failure,

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use super::common::address::{host_and_port, monitoring};
 use super::common::args::ClusterArgs;
-use super::common::exit::{Failure, Status};
+use super::common::exit::{Cause, Failure, Status};
 use super::common::remote::RemoteArgs;
 use super::common::{paths, volume};
 use crate::cluster::{Cluster, Service};
@@ -28,7 +28,6 @@ use crate::services::poll::supervisor;
 use crate::services::table;
 use crate::storage::wal::{self, Identity, Options, Store};
 use crate::tools::local::{journal, tied};
-use crate::wire::reason::Reason;
 use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
 use runner::serve;
@@ -307,7 +306,7 @@ fn warn_of_ignored_variables(args: &NodeArgs) {
 /// Turns a "certificate not yet valid" failure into status 69, after which service managers restart
 /// the node. The clock may still be unset at boot.
 fn retry_if_early(failure: Failure) -> Failure {
-    let is_early = failure.to_string().contains(&Reason::PeerNotYetValid.format(&[]));
+    let is_early = failure.is_caused_by(Cause::CertificateNotYetValid);
     if is_early { failure.with_code(Status::Unavailable as u8) } else { failure }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use super::common::exit::{Failure, Status};
+use super::common::exit::{Cause, Failure, Status};
 use super::common::message_loss::LossArgs;
 use super::common::remote::RemoteArgs;
 use super::common::unanswered;
@@ -112,12 +112,14 @@ impl SessionArgs {
                         unanswered::diagnosed(&cluster, failure)
                     );
                     // Add the start time of the outage, if a member reports one.
-                    Err(match since {
-                        Some(since) => {
-                            Failure::new(Status::Unavailable, with_outage(&since, &failure))
-                        }
-                        None => failure,
-                    })
+                    let Some(since) = since else { return Err(failure) };
+                    let symptom = if failure.is_caused_by(Cause::NoQuorum) {
+                        // The original symptom would say "no quorum" a second time.
+                        since
+                    } else {
+                        format!("{since}: {}", failure.symptom())
+                    };
+                    Err(failure.with_symptom(symptom).with_code(Status::Unavailable as u8))
                 }
                 done => done,
             }
@@ -130,7 +132,7 @@ impl SessionArgs {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let status = match &error {
-            Error::Silent(_) => return unanswered::no_quorum(&error.to_string()),
+            Error::Silent(timeout) => return unanswered::timed_out(*timeout),
             Error::Refused(refused) => unanswered::status(refused),
             error => unanswered::status_of_kind(error.kind()).unwrap_or(Status::Internal),
         };
@@ -146,28 +148,5 @@ pub(super) fn run(args: PollArgs) -> Result<(), Failure> {
         PollCommand::Ls(args) => commands::list(&args),
         PollCommand::Status(args) => status::run(&args),
         PollCommand::Client(args) => client::run(&args),
-    }
-}
-
-/// Begins a message with `since`, which replaces a first sentence that also says "no quorum".
-fn with_outage(since: &str, failure: &Failure) -> String {
-    let line = failure.to_string();
-    match line.split_once(". ") {
-        Some((symptom, advice)) if symptom.starts_with("no quorum") => format!("{since}. {advice}"),
-        _ => format!("{since}: {line}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_quorum_is_reported_once() {
-        let since = "no quorum since 08:10";
-        let silent = Failure::from(Error::Silent(std::time::Duration::from_secs(2))).and("Advice");
-        assert_eq!(with_outage(since, &silent), "no quorum since 08:10. Advice");
-        let other = Failure::new(Status::Unavailable, "timed out. Advice");
-        assert_eq!(with_outage(since, &other), "no quorum since 08:10: timed out. Advice");
     }
 }

@@ -94,6 +94,16 @@ pub enum Error {
     Cluster(#[from] crate::cluster::Error),
 }
 
+impl Error {
+    /// Whether [`Tls::read`] has found a certificate whose validity period has not begun.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_not_yet_valid(&self) -> bool {
+        // This enum is released, so the fault can only be stored as text, after the file's path.
+        let fault = readable(&Reason::PeerNotYetValid.format(&[]));
+        matches!(self, Error::Wrong(line) if line.ends_with(&fault))
+    }
+}
+
 /// Returns the error for a file with this fault.
 fn wrong(path: &Path, why: &str) -> Error {
     Error::Wrong(format!("{}: {why}", path.display()))

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::storage::disk::verdict::{self, Verdict};
+use crate::text::advised::Advised;
 
 /// The reason why a store cannot be used. Each message names the file, the problem and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -85,11 +86,7 @@ pub enum Error {
         known: u8,
     },
     /// Acknowledged data is missing or damaged.
-    #[error(
-        "{}: the store is corrupted: {what}. To recover, move the store directory aside (do not \
-         delete it) and run `indelible replace ID -f FILE --store DIR`",
-        path.display()
-    )]
+    #[error("{}", Error::describe_damage(path, what))]
     Damaged {
         /// The path of the store.
         path: PathBuf,
@@ -125,6 +122,14 @@ impl Error {
             Verdict::Full => Error::Full { path, error },
             Verdict::Failed | Verdict::Other => Error::Io { path, error },
         }
+    }
+
+    /// Returns the message of [`Error::Damaged`].
+    pub(crate) fn describe_damage(path: &Path, what: &str) -> Advised {
+        let symptom = format!("{}: the store is corrupted: {what}", path.display());
+        let advice = "To recover, move the store directory aside (do not delete it) and run \
+                      `indelible replace ID -f FILE --store DIR`";
+        Advised { symptom, advice: advice.to_owned() }
     }
 
     pub(super) fn damaged(path: &Path, what: impl Into<String>) -> Error {

@@ -119,9 +119,8 @@ impl fmt::Display for Loss {
                 )
             }
             Loss::Unusable(failure) => {
-                // The later sentences tell an operator to do what this process is about to do.
-                let line = failure.to_string();
-                write!(f, "has an unusable store ({})", line.split(". ").next().unwrap_or(&line))
+                // The advice tells an operator to do what this process is about to do.
+                write!(f, "has an unusable store ({})", failure.symptom())
             }
             Loss::PartlySetAside => {
                 write!(

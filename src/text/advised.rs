@@ -1,0 +1,18 @@
+//! An error message whose symptom can also be printed without its advice.
+
+use std::fmt;
+
+/// The two parts of an error message, each without a final period.
+#[derive(Debug)]
+pub(crate) struct Advised {
+    /// What went wrong.
+    pub(crate) symptom: String,
+    /// What the operator should do.
+    pub(crate) advice: String,
+}
+
+impl fmt::Display for Advised {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}. {}", self.symptom, self.advice)
+    }
+}
