@@ -19,7 +19,7 @@ use crate::paxos::NodeId;
 use crate::wire::client::{FromNode, ToNode};
 use crate::wire::cluster_id::{Affiliation, ClusterId, IdState};
 use crate::wire::frame;
-use crate::wire::hello::{Greeting, is_lasting, names_another_cluster, speaks_only};
+use crate::wire::hello::{Greeting, speaks_only};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
 use crate::wire::reason::{BY_CLIENT, Reason, with_address};
@@ -52,9 +52,15 @@ impl LinkError {
         LinkError::Refused(address.to_owned(), format!("{BY_CLIENT}{why}"))
     }
 
+    /// Returns the reason of a known rejection. This enum is released, so it stores only the text.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        let LinkError::Refused(_, why) = self else { return None };
+        Reason::parse(why)
+    }
+
     /// Whether the error is a permanent refusal, so that reconnecting is useless.
     pub(super) fn is_lasting(&self) -> bool {
-        matches!(self, LinkError::Refused(_, why) if is_lasting(why))
+        self.reason().is_some_and(Reason::is_permanent)
     }
 
     /// Whether a node runs at the address, but on an empty store.
@@ -75,7 +81,7 @@ impl LinkError {
 
     /// Whether the node belongs to another cluster.
     pub(crate) fn is_other_cluster(&self) -> bool {
-        matches!(self, LinkError::Refused(_, why) if names_another_cluster(why))
+        self.reason() == Some(Reason::OtherCluster)
     }
 }
 

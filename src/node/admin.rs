@@ -4,7 +4,7 @@
 
 use super::condition::Condition;
 use super::retention_orders::{Plan, Planner, starts_cuts};
-use super::{NoSuccessor, Node, Unchanged, handover, membership};
+use super::{NoSuccessor, Node, SetBackError, Unchanged, handover, membership};
 use crate::paxos::{CannotPropose, Change, Members, NodeId, Retain, Wal};
 use crate::rsm::frozen::FrozenSnapshot;
 use crate::rsm::{Snapshot, StateMachine};
@@ -136,9 +136,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// # Errors
     ///
     /// Says why this node cannot propose the command now.
-    pub(crate) fn set_time_back(&mut self) -> Result<(), String> {
-        let node = self.replica.config().node.0;
-        let not_now = |_| format!("node {node} is not the leader; try again");
+    pub(crate) fn set_time_back(&mut self) -> Result<(), SetBackError> {
+        let node = self.replica.config().node;
+        let not_now = |_| SetBackError::NotLeader(node);
         let mut proposer = self.replica.proposer().map_err(not_now)?;
         let config = proposer.replica().config();
         proposer.propose(self.clocks.set_back(config, &self.executor, &self.peers)?);

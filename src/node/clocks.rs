@@ -22,6 +22,30 @@ pub(crate) const TOLERANCE_MS: u64 = 1000;
 /// The smallest step of the wall clock that is reported at once.
 const JUMP_MS: u64 = 250;
 
+/// The reason why a node cannot set log time back.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SetBackError {
+    #[error("node {} is not the leader; try again", .0.0)]
+    NotLeader(NodeId),
+    /// These members are unreachable, or run a release without the command.
+    #[error(
+        "cannot set the cluster's clock back unless every member is reachable and supports this \
+         command; upgrade, start or remove {}",
+        describe_nodes(.0)
+    )]
+    MembersUnavailable(Vec<NodeId>),
+    #[error(
+        "cannot set the cluster's clock back unless a majority of the members agree on the time; \
+         correct the clocks first"
+    )]
+    ClocksDisagree,
+}
+
+fn describe_nodes(nodes: &[NodeId]) -> String {
+    let noun = if nodes.len() > 1 { "nodes" } else { "node" };
+    format!("{noun} {}", NodeId::list(nodes))
+}
+
 /// The time by this node's clock, and by those of a majority, in milliseconds since 1970.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
@@ -152,26 +176,17 @@ impl Clocks {
         config: &Config,
         executor: &Executor<M>,
         peers: &Peers,
-    ) -> Result<Command, String> {
+    ) -> Result<Command, SetBackError> {
         let Unaware { older, unheard } = peers.unaware_of(REPORTS, config, executor);
         let mut awaited = [older, unheard].concat();
         awaited.sort_unstable();
         if !awaited.is_empty() {
-            let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
-            return Err(format!(
-                "cannot set the cluster's clock back unless every member is reachable and supports \
-                 this command; upgrade, start or remove {nodes} {}",
-                NodeId::list(&awaited)
-            ));
+            return Err(SetBackError::MembersUnavailable(awaited));
         }
         // Among clocks that all differ, the majority time is only one more wrong time.
         let status = self.status(config, &peers.reports, executor.time_ms());
         if !status.is_some_and(|status| status.is_agreed) {
-            return Err(
-                "cannot set the cluster's clock back unless a majority of the members agree \
-                 on the time; correct the clocks first"
-                    .to_owned(),
-            );
+            return Err(SetBackError::ClocksDisagree);
         }
         Ok(Command::SetTime(self.time_ms()))
     }

@@ -126,6 +126,7 @@ use transfer::Transfers;
 use versions::Versions;
 use witness::recover_copy;
 
+pub(crate) use clocks::SetBackError;
 pub(crate) use compaction::{SnapshotJob, SpillJob, replay_spilled};
 pub(crate) use handover::grouped;
 pub(crate) use history_repair::Unrepaired;

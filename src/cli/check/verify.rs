@@ -11,7 +11,7 @@ use crate::cli::common::{paths, unanswered};
 use crate::cli::write_line;
 use crate::tools::blocking::Blocking;
 use crate::tools::verify::{Error, Found, verify};
-use crate::wire::reason::Reason;
+use crate::wire::reason::{Reason, readable};
 
 /// Compare the logs that members have executed, using `node --log-file` files or running members.
 ///
@@ -95,12 +95,11 @@ impl From<Error> for Failure {
         match &error {
             Error::Open { path, error } => Failure::file(path, error),
             Error::Read { .. } => Failure::new(Status::Disk, error),
-            Error::BrokenOff { error, .. } if Reason::parse(error).is_some() => {
-                unanswered::by_reason(error)
-            }
-            Error::NoCommonSlot | Error::BrokenOff { .. } => {
-                Failure::new(Status::Unavailable, error)
-            }
+            Error::BrokenOff { error: why, .. } => match Reason::parse(why) {
+                None => Failure::new(Status::Unavailable, error),
+                reason => unanswered::with_reason(reason, &readable(why)),
+            },
+            Error::NoCommonSlot => Failure::new(Status::Unavailable, error),
             Error::FilesBesideStates => Failure::new(Status::Usage, error),
             Error::Unidentified(conflict) => unanswered::by_link(conflict.clone()),
             Error::NoQuorum { errors, .. } => unanswered::by_members(errors, &error.to_string()),

@@ -41,8 +41,7 @@ pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
 }
 
 fn status_of_diagnosis(diagnosis: &Diagnosis) -> Status {
-    let reason = diagnosis.obstacle().and_then(|refusal| Reason::parse(&refusal.to_string()));
-    status_of(reason, false)
+    status_of(diagnosis.obstacle().and_then(LinkError::reason), false)
 }
 
 /// If `failure` blames a lost majority, asks the members for the real cause and adds the
@@ -90,14 +89,17 @@ pub(crate) fn by_members<'e>(
     what: &str,
 ) -> Failure {
     match obstacle(errors) {
-        Some(error) => refused(&Refused { cause: error.to_string(), is_final: false }, what),
+        Some(error) => {
+            let cause = harmless(error.to_string().as_bytes());
+            Failure::new(status_of(error.reason(), false), format!("{cause} ({what})"))
+        }
         None => no_quorum(&format!("no quorum: {what}")),
     }
 }
 
 /// Returns the failure of a command whose connection to a member was refused or broke.
 pub(crate) fn by_link(error: LinkError) -> Failure {
-    by_reason(&error.to_string())
+    with_reason(error.reason(), &error.to_string())
 }
 
 /// Returns the failure for a member's refusal, given the text of the refusal.

@@ -38,9 +38,12 @@ use tokio::sync::watch;
 
 use crate::cluster::{Access, Cluster};
 use crate::paxos::NodeId;
-use crate::wire::reason::{Reason, readable};
+#[cfg(feature = "cli")]
+use crate::wire::reason::Reason;
+use crate::wire::reason::readable;
 use credentials::Credentials;
 use handshake_pool::HandshakePool;
+use peer::MemberFault;
 use reload::{Reload, Source};
 
 #[doc(hidden)]
@@ -132,23 +135,23 @@ impl State {
     /// Checks that this process's certificate belongs to `node`. `folder` is named in the error.
     fn check_own(&self, node: NodeId, folder: &Path) -> Result<(), Error> {
         let checked = self.check_member(&self.credentials.own, node, SystemTime::now());
-        checked.map_err(|reason| {
+        checked.map_err(|fault| {
             let NodeId(id) = node;
             let names = self.credentials.own.names().join(", ");
             let remedy = format!(
                 "use this node's own certificate directory, or create one with `indelible certs \
                  node {id} -f FILE`"
             );
-            let message = match Reason::parse(&reason) {
-                Some(Reason::Denied) => format!(
+            let message = match fault {
+                MemberFault::Denied(_) => format!(
                     "the certificate for {names} is on the cluster file's `denied` list; assign a \
                      new `tls_name` and certificate to node {id}"
                 ),
-                Some(Reason::OtherMember) => {
+                MemberFault::OtherName(_) => {
                     let expected = self.access.name_of(node);
                     format!("the certificate is for {names}, not for {expected}; {remedy}")
                 }
-                _ => format!("{}; {remedy}", readable(&reason)),
+                MemberFault::Invalid(why) => format!("{}; {remedy}", readable(&why)),
             };
             wrong(folder, &message)
         })
@@ -236,7 +239,8 @@ impl Tls {
     /// Returns the reason as a sentence.
     #[doc(hidden)]
     pub fn check_member(&self, certificate: &Certificate, node: NodeId) -> Result<(), String> {
-        self.state().check_member(certificate, node, SystemTime::now())
+        let checked = self.state().check_member(certificate, node, SystemTime::now());
+        checked.map_err(|fault| fault.to_string())
     }
 
     /// Checks that this process's certificate belongs to `node`, now and at each later reload.

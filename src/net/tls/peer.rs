@@ -106,6 +106,15 @@ impl std::fmt::Debug for Peer {
     }
 }
 
+/// The reason why a certificate is not accepted as a member's. Holds the text that a peer receives.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) enum MemberFault {
+    OtherName(String),
+    Denied(String),
+    Invalid(String),
+}
+
 impl State {
     /// Checks a certificate, and returns the member that owns it.
     fn identify(
@@ -115,7 +124,8 @@ impl State {
         at: SystemTime,
     ) -> Result<Option<NodeId>, String> {
         if let Some(node) = claim {
-            return self.check_member(certificate, node, at).map(|()| claim);
+            self.check_member(certificate, node, at).map_err(|fault| fault.to_string())?;
+            return Ok(claim);
         }
         let names = certificate.names();
         self.check_not_denied(&names)?;
@@ -131,18 +141,19 @@ impl State {
         certificate: &Certificate,
         node: NodeId,
         at: SystemTime,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberFault> {
         let (name, found) = (self.access.name_of(node), certificate.names());
         if !found.iter().any(|found| **found == *name) {
-            return Err(Reason::OtherMember.format(&[&node.0, &found.join(", "), &name]));
+            let why = Reason::OtherMember.format(&[&node.0, &found.join(", "), &name]);
+            return Err(MemberFault::OtherName(why));
         }
-        self.check_not_denied(&found)?;
+        self.check_not_denied(&found).map_err(MemberFault::Denied)?;
         let verified = self.credentials.authorities.verify(certificate, Usage::Server, at);
         verified.map_err(|error| match error {
             Error::InvalidCertificate(
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-            ) => Reason::ClientOnly.format(&[&name]),
-            error => diagnosis::fault(&error),
+            ) => MemberFault::Invalid(Reason::ClientOnly.format(&[&name])),
+            error => MemberFault::Invalid(diagnosis::fault(&error)),
         })
     }
 

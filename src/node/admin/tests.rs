@@ -64,7 +64,7 @@ fn orders_during_a_handover_are_refused_until_it_ends() {
     cluster.begin_failing_handover();
     assert!(cluster.order_policy(false).is_err_and(|refusal| refusal.passes));
     assert!(cluster.order_policy(true).is_ok());
-    assert_eq!(cluster.node(0).set_time_back(), Err("node 0 is not the leader; try again".into()));
+    assert_eq!(cluster.node(0).set_time_back(), Err(super::SetBackError::NotLeader(NodeId(0))));
     assert_eq!(cluster.node(0).members_after(&Change::Vote(NodeId(1))), Err(Unchanged::Busy));
     assert_eq!(cluster.node(0).change_members(members), Err(Unchanged::Busy));
     cluster.run(ELECTION_MS);

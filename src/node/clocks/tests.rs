@@ -124,7 +124,10 @@ fn the_earlier_of_two_clocks_decides() {
     assert_eq!(cluster.send(0, &[]), 0);
     assert!(cluster.warnings()[0].contains("of node 1, and there is no majority to tell"));
     assert!(
-        cluster.node(0).set_time_back().is_err_and(|why| why.contains("correct the clocks first"))
+        cluster
+            .node(0)
+            .set_time_back()
+            .is_err_and(|why| why.to_string().contains("correct the clocks first"))
     );
 }
 
@@ -139,7 +142,7 @@ fn released_members_neither_stop_nor_move_log_time() {
         assert_eq!(cluster.send(wrong, &[]), 0, "{released:?}, {wrong}");
     }
     let refused = TestCluster::with_clocks([0; 3], &[2]).node(0).set_time_back();
-    assert!(refused.is_err_and(|why| why.ends_with("upgrade, start or remove node 2")));
+    assert!(refused.is_err_and(|why| why.to_string().ends_with("upgrade, start or remove node 2")));
 }
 
 /// Fails if log time stays ahead, if that is not reported, or if a deadline is not moved with it.

@@ -141,7 +141,10 @@ impl RequestHandler {
             }
             ToNode::SetTimeBack { id } => {
                 let result = match self.must_be_admin_to("set the cluster's clock back") {
-                    Ok(()) => jobs.call(bytes, |node| node.set_time_back()).await?,
+                    Ok(()) => {
+                        let outcome = jobs.call(bytes, |node| node.set_time_back()).await?;
+                        outcome.map_err(|error| error.to_string())
+                    }
                     Err(why) => Err(why),
                 };
                 Action::Answer(FromNode::Done { id, result })

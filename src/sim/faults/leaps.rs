@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use super::features::Feature;
 use super::scenario::Scenario;
+use crate::node::SetBackError;
 use crate::paxos::NodeId;
 use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
@@ -136,9 +137,8 @@ impl World {
         self.leaps.admin_due = self.now + 2 * self.scenario.election_ticks;
         let is_ahead = node.clock_status().is_some_and(|status| status.log_warning().is_some());
         let outcome = is_ahead.then(|| node.set_time_back());
-        let is_refused = |why: &String| why.contains("unless every member is reachable");
         self.leaps.is_admin_blocked =
-            is_one_down && outcome.as_ref().is_some_and(|it| it.as_ref().is_err_and(is_refused));
+            is_one_down && matches!(outcome, Some(Err(SetBackError::MembersUnavailable(_))));
         if outcome == Some(Ok(())) {
             self.log(id, "sets time back", String::new);
         }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, ChangeError, Newcomer, RETRY_DELAY, query_members};
-use crate::client::{Present, Probe, admin};
+use crate::client::{LinkError, Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls;
 use crate::paxos::{Incarnation, Members, NodeId};
@@ -51,6 +51,8 @@ pub(crate) struct Unreached {
 enum Contact {
     /// The new node cannot connect to the member, for this reason.
     Failed(String),
+    /// The member rejects the new node, because it knows a newer store with the same ID.
+    IdInUse,
     /// The member has not connected to the new node yet.
     Awaited,
     /// The member has reached the new node.
@@ -149,10 +151,11 @@ fn awaited_of(contacts: &Contacts) -> Option<String> {
 fn describe_failures(members: &[Member], contacts: &Contacts) -> String {
     let mut failures = Vec::new();
     for Member { id, address, .. } in members {
-        let Some(Contact::Failed(why)) = contacts.get(id) else { continue };
-        if why == ID_IN_USE {
-            return ID_IN_USE.to_owned();
-        }
+        let why = match contacts.get(id) {
+            Some(Contact::Failed(why)) => why,
+            Some(Contact::IdInUse) => return ID_IN_USE.to_owned(),
+            Some(Contact::Awaited | Contact::Reached) | None => continue,
+        };
         failures.push(format!("node {} at {address}: {}", id.0, readable(why)));
     }
     format!("this node cannot connect to a majority of the members ({})", failures.join("; "))
@@ -185,7 +188,7 @@ impl Check {
                     let _closed = stream.read(&mut [0]).await;
                 }
                 Ok(Answer::Replaced(_)) => {
-                    self.record(member.id, Contact::Failed(ID_IN_USE.to_owned()));
+                    self.record(member.id, Contact::IdInUse);
                 }
                 Ok(Answer::Conflict(why) | Answer::Stranger(why)) | Err(why) => {
                     self.record(member.id, Contact::Failed(why))
@@ -232,13 +235,13 @@ impl Check {
         let Some(nodes) = awaited_of(&contacts) else {
             let reasons = contacts.values().filter_map(|contact| match contact {
                 Contact::Failed(why) => Reason::parse(why),
-                Contact::Awaited | Contact::Reached => None,
+                Contact::IdInUse | Contact::Awaited | Contact::Reached => None,
             });
             let cause = describe_failures(&self.cluster.nodes, &contacts);
             return (cause, reasons.min_by_key(|reason| reason.kind()));
         };
         let dialled = Probe::dial(address, &self.me.cluster, ANSWER_TIMEOUT).await;
-        let reason = dialled.as_ref().err().and_then(|error| Reason::parse(&error.to_string()));
+        let reason = dialled.as_ref().err().and_then(LinkError::reason);
         let advice = match dialled {
             Ok(probe) => {
                 let owner = probe.node().0;
@@ -286,7 +289,7 @@ mod tests {
     fn failures_are_summarized() {
         let mut contacts: Contacts = (0..3).map(|id| (NodeId(id), Contact::Awaited)).collect();
         assert_eq!(awaited_of(&contacts).as_deref(), Some("nodes 0, 1 and 2"));
-        contacts.insert(NodeId(0), Contact::Failed(ID_IN_USE.to_owned()));
+        contacts.insert(NodeId(0), Contact::IdInUse);
         let member = Member { id: NodeId(0), address: "a:1".to_owned(), witness: false };
         assert_eq!(describe_failures(&[member], &contacts), ID_IN_USE);
     }
