@@ -28,6 +28,9 @@ use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
 
 pub use upgrade::check_upgrade;
 
+/// The text for an optional value that a machine does not provide.
+const NO_VALUE: &str = "none";
+
 /// The pause after the first replica's run, long enough to expose a clock that counts seconds.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -438,7 +441,7 @@ fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
         let is_changed = !stays(CHECKSUM) && !matches!(after.input.command, Command::Activate(_));
         // Nodes compare only the hash, and would miss a divergence in what it leaves out. A machine
         // without a hash always shows "none".
-        if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "none" {
+        if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != NO_VALUE {
             let what = "the snapshot changed, but the state hash did not";
             return Err(after.input.error(Flaw::StateHash, what));
         }
@@ -553,7 +556,7 @@ impl Step {
 
 /// Formats an optional number as a compared value.
 fn number(value: Option<u64>) -> Bytes {
-    Bytes::from(value.map_or_else(|| "none".to_owned(), |value| value.to_string()))
+    Bytes::from(value.map_or_else(|| NO_VALUE.to_owned(), |value| value.to_string()))
 }
 
 /// Quotes the bytes around an offset.

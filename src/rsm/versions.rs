@@ -76,14 +76,15 @@ pub(super) fn newest(machine: &impl StateMachine) -> u32 {
     Call::of("newest_version").run(|| machine.newest_version()).max(FIRST_VERSION)
 }
 
+/// The words that identify the error of [`check_known`] inside an `ArchiveError`, which is released
+/// and has no variant for it.
+pub(crate) const OUTDATED: &str = "of the service, but this binary supports only versions up to";
+
 /// Checks that a machine knows a version.
 pub(super) fn check_known(machine: &impl StateMachine, version: u32) -> Result<(), String> {
     let newest = newest(machine);
     if newest < version {
-        return Err(format!(
-            "the cluster has activated version {version} of the service, but this binary supports \
-             only versions up to {newest}"
-        ));
+        return Err(format!("the cluster has activated version {version} {OUTDATED} {newest}"));
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::harness::{DemoHarness, WAIT_TIMEOUT};
 use super::{Error, program, proof, refuted};
-use crate::tools::audit::Invariant;
+use crate::tools::audit::{FULLY_PROVED, Invariant};
 use crate::tools::load::storm::Acknowledgement;
 
 /// The messages in one store, as lines of the form `SLOT SENDER: text`.
@@ -106,7 +106,7 @@ fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Erro
     let invariants = Invariant::ALL.len();
     writeln!(out, "\n  The audit checks the disks against {invariants} safety invariants:")?;
     audited.print_verdict(out)?;
-    if !audited.verdict().starts_with("proved:") {
+    if !audited.verdict().starts_with(FULLY_PROVED) {
         writeln!(
             out,
             "  The audit confirmed that every acknowledged message is stored.\n  It could not \

@@ -15,6 +15,9 @@ use super::harness::{WAIT_TIMEOUT, print_command, replicas, wait_until};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::Service;
 use crate::paxos::NodeId;
+use crate::services::poll::VOTED_YES;
+use crate::services::poll::roles::ANNOUNCEMENT;
+use crate::services::poll::supervisor::NOT_RESTARTED;
 use crate::tools::local::LocalCluster;
 use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 
@@ -110,7 +113,7 @@ impl<W: Write> PollDemo<'_, W> {
         let took = killed.elapsed().as_millis();
         writeln!(self.out, "  The backup took over after {took} ms. The poll is still open:")?;
         self.show("status")?;
-        self.wait_for("the poll to close", "show 2", |output| output.contains("voted yes")).await?;
+        self.wait_for("the poll to close", "show 2", |output| output.contains(VOTED_YES)).await?;
         self.show("show 2")?;
         self.wait_for_status("the backup node to rejoin", has_backup).await?;
         self.revived = Some(Revived::on(&self.cluster, primary)?);
@@ -138,7 +141,7 @@ impl<W: Write> PollDemo<'_, W> {
             .await?;
         self.show("open \"Continue alone?\" --for 1s --wait")?;
         let primary = self.primary()?;
-        let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
+        let is_logged = || Ok(self.cluster.log(primary).contains(NOT_RESTARTED));
         wait_until(
             "the primary's log lacks the expected \"not restarted\" message for the paused backup",
             is_logged,
@@ -187,7 +190,7 @@ impl<W: Write> PollDemo<'_, W> {
              received these announcements:"
         )?;
         let printed = fs::read_to_string(self.cluster.folder().join("ann.out"))?;
-        let announced = printed.lines().filter(|line| line.starts_with("announcement"));
+        let announced = printed.lines().filter(|line| line.starts_with(ANNOUNCEMENT));
         let announced: Vec<&str> = announced.collect();
         for line in &announced {
             writeln!(self.out, "    {line}")?;

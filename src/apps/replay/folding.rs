@@ -157,7 +157,7 @@ impl Round {
         let is_complete = self.has_decision && self.in_flight.is_empty() && self.writers.is_empty();
         let is_request = |moment: &Moment| match &moment.what {
             What::Note(_) => true,
-            What::Sent(sent) => sent.label.starts_with("Accept "),
+            What::Sent(sent) => sent.label.starts_with(narration::ACCEPT_LABEL),
             _ => false,
         };
         self.steps >= ROUND_STEPS_MAX || (is_complete && step.iter().any(is_request))

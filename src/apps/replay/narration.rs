@@ -13,6 +13,9 @@ use crate::paxos::{
     Ballot, Command, Envelope, Input, Message, NodeId, Notice, Record, Rejection, Slot, Takeover,
 };
 
+/// The start of the label of an `Accept` message.
+pub(super) const ACCEPT_LABEL: &str = "Accept ";
+
 /// A phrase about a node: a verb in its plural form, and the rest of the sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Phrase(pub(super) &'static str, pub(super) String);
@@ -451,9 +454,11 @@ pub(super) fn label(message: &MessageSummary) -> String {
     match (&*message.kind, message.ballot, message.slots) {
         ("Prepare", Some(ballot), _) => format!("Prepare {ballot}"),
         ("Accept", _, Some((first, end))) => match &message.commands {
-            Some(commands) => format!("Accept {}", commands.join(" ")),
-            None if end.since(first) > 1 => format!("Accept slots {first}\u{2013}{}", end.0 - 1),
-            None => format!("Accept slot {first}"),
+            Some(commands) => format!("{ACCEPT_LABEL}{}", commands.join(" ")),
+            None if end.since(first) > 1 => {
+                format!("{ACCEPT_LABEL}slots {first}\u{2013}{}", end.0 - 1)
+            }
+            None => format!("{ACCEPT_LABEL}slot {first}"),
         },
         ("Canvass", ..) => "Pre-vote?".to_owned(),
         ("CanvassAnswer", ..) => answer(message).unwrap_or("response").to_owned(),

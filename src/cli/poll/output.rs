@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use crate::cli::lock::{text, time};
-use crate::services::poll::{Poll, Refusal, Row, Tally, Why};
+use crate::services::poll::{Poll, Refusal, Row, Tally, VOTED_YES, Why};
 use crate::text::terminal::harmless;
 
 /// Formats a poll's result, as in `55 % voted yes (5 yes, 4 no, 0 abstained)`.
 pub(super) fn result(tally: &Tally) -> String {
     match tally.percent() {
-        Some(percent) => format!("{percent} % voted yes ({})", tally.counts()),
+        Some(percent) => format!("{percent} % {VOTED_YES} ({})", tally.counts()),
         None => "nobody was asked".to_owned(),
     }
 }

@@ -26,6 +26,9 @@ use serde::{Deserialize, Serialize};
 use super::messages::PAGE_BYTES_MAX;
 use crate::paxos::Slot;
 
+/// The first word of a printed announcement. The poll demo selects lines by it.
+pub(crate) const ANNOUNCEMENT: &str = "announcement";
+
 /// The maximum length of a replica's address, in bytes: the longest possible host name, and a port.
 pub const ADDRESS_BYTES_MAX: usize = 261;
 
@@ -120,7 +123,7 @@ impl fmt::Display for Office {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         // `{:#}` prints "epoch" for operators, who would confuse "view" with the protocol's view.
         let view = if f.alternate() { "epoch" } else { "view" };
-        write!(f, "announcement {}, {view} {}: ", self.announcement, self.view)?;
+        write!(f, "{ANNOUNCEMENT} {}, {view} {}: ", self.announcement, self.view)?;
         match &self.primary {
             Some(primary) => write!(f, "primary {}", text(&primary.address))?,
             None => f.write_str("no primary")?,

@@ -13,7 +13,7 @@ use crate::sim::world::World;
 use crate::sim::world::machine::Machine;
 use crate::sim::world::state_machine::SimStateMachine;
 use crate::storage::wal::Identity;
-use crate::tools::backup::{Log, Stores, StoresError};
+use crate::tools::backup::{Log, NOTHING_IN_COMMON, Stores, StoresError};
 
 /// Restores a backup, and lets the new cluster begin ten years later.
 ///
@@ -102,7 +102,7 @@ impl World {
             Err(gap @ (StoresError::Gap { .. } | StoresError::Store(_))) => Some(gap.to_string()),
             // This error advises to omit the stores that may not vote. That must help.
             Err(StoresError::Mismatch(why))
-                if why.contains("omit such a store") && !nodes.iter().all(is_member) =>
+                if why.contains(NOTHING_IN_COMMON) && !nodes.iter().all(is_member) =>
             {
                 let members: Vec<NodeId> = nodes.iter().copied().filter(is_member).collect();
                 return self.check_backup_from(&members, rng);

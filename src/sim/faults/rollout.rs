@@ -17,7 +17,7 @@ use super::scenario::Scenario;
 use crate::node::{self, Output};
 use crate::paxos::{Command, NodeId, Slot};
 use crate::rsm::Outcome;
-use crate::rsm::versions::FIRST_VERSION;
+use crate::rsm::versions::{FIRST_VERSION, OUTDATED};
 use crate::sim::world::World;
 use crate::sim::world::disk::DiskError;
 use crate::sim::world::state_machine::{NEWEST_VERSION, REFUSAL, needs_new_version};
@@ -107,8 +107,7 @@ impl World {
         node: NodeId,
         error: &node::Error<DiskError>,
     ) -> bool {
-        let outdated = "of the service, but this binary supports only versions up to";
-        if !error.to_string().contains(outdated) {
+        if !error.to_string().contains(OUTDATED) {
             return false;
         }
         assert!(

@@ -44,6 +44,10 @@ pub use store_log::{Read, StoreLog};
 #[doc(hidden)]
 pub use crate::compat::audit::*;
 
+/// The start of the verdict of an audit that could check everything. The demos read it.
+#[cfg(feature = "cli")]
+pub(crate) const FULLY_PROVED: &str = "proved:";
+
 /// An invariant that the audit proves or refutes. PMMC is *Paxos Made Moderately Complex*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {

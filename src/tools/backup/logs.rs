@@ -15,6 +15,10 @@ use crate::paxos::{
 };
 use crate::storage::wal::Identity;
 
+/// The evidence in a [`StoresError::Mismatch`] that omitting a store may resolve.
+pub(crate) const NOTHING_IN_COMMON: &str = "their logs have no commands or store IDs in common. \
+    This can also happen if a store's member was removed or cannot vote yet; omit such a store";
+
 /// The log of one store.
 #[derive(Debug)]
 pub(crate) struct Log {
@@ -85,9 +89,7 @@ impl Log {
         let is_foreign = !common.is_empty() && !common.contains(&true);
         // The store of a long-removed member or one that has yet to vote may also have nothing in
         // common, but no backup needs it.
-        let evidence = "their logs have no commands or store IDs in common. This can also happen \
-                        if a store's member was removed or cannot vote yet; omit such a store";
-        is_foreign.then(|| evidence.to_owned())
+        is_foreign.then(|| NOTHING_IN_COMMON.to_owned())
     }
 }
 

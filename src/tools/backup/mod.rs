@@ -46,7 +46,7 @@ pub use fetch::{Fetched, fetch};
 #[doc(hidden)]
 pub use file::{Header, Reader};
 #[cfg(feature = "sim")]
-pub(crate) use logs::Log;
+pub(crate) use logs::{Log, NOTHING_IN_COMMON};
 #[doc(hidden)]
 pub use restore::restore;
 #[cfg(feature = "cli")]

@@ -6,7 +6,7 @@ use crate::cli::common::table::table;
 use crate::paxos::{Digest, Slot};
 use crate::rsm::Extent;
 use crate::text::terminal::harmless;
-use crate::tools::audit::{Exhibit, Invariant, Proof, Refuted, StoreLog};
+use crate::tools::audit::{Exhibit, FULLY_PROVED, Invariant, Proof, Refuted, StoreLog};
 
 /// One store's row in the audit report.
 pub(super) struct Row {
@@ -155,7 +155,7 @@ fn count(number: u64, what: &str) -> String {
 fn verdict(proof: &Proof) -> String {
     let stores = format!("{} of {} members", count(proof.stores, "store"), proof.members);
     match proof.slots.undecided {
-        0 => format!("proved: {stores}"),
+        0 => format!("{FULLY_PROVED} {stores}"),
         _ => format!("proved, as far as can be told: {stores}"),
     }
 }

@@ -46,6 +46,8 @@ use crate::services::poll::client::{Error, PollClient, Terms};
 use crate::services::poll::{Ask, Office, PollId, Said, Server};
 use crate::wire::client::{NodeStatus, Role};
 
+#[cfg(feature = "cli")]
+pub(crate) use revival::NOT_RESTARTED;
 pub use revival::{Launch, Revival, clear_stop_marker, write_stop_marker};
 
 #[doc(hidden)]

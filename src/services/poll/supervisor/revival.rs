@@ -31,6 +31,9 @@ use crate::cluster::Cluster;
 use crate::paxos::NodeId;
 use crate::storage::wal::Store;
 
+/// The words in the log for a member that the primary leaves alone. The poll demo waits for them.
+pub(crate) const NOT_RESTARTED: &str = "was not restarted";
+
 const LOG_TARGET: &str = "indelible::poll_supervisor::revival";
 
 /// The command that starts a member.
@@ -109,7 +112,7 @@ impl Revival {
                 None => obstacle(cluster, me, *node, failed, &launch.store).await,
             };
             let done = match obstacle {
-                Some(obstacle) => format!("was not restarted: {obstacle}"),
+                Some(obstacle) => format!("{NOT_RESTARTED}: {obstacle}"),
                 None => match launch.start() {
                     Ok(child) => {
                         let id = child.id();
