@@ -108,6 +108,17 @@ impl fmt::Display for Obstacle {
     }
 }
 
+/// The wording of [`Obstacle::Silent`] in a list of members.
+const NOT_RESPONDING: &str = "is not responding";
+
+impl NoSuccessor {
+    /// Whether a rejection, which the wire carries as text, names a silent member.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn names_silent_member(rejection: &str) -> bool {
+        rejection.contains(NOT_RESPONDING) || rejection.contains(&Obstacle::Silent.to_string())
+    }
+}
+
 fn describe_unfit(NodeId(node): NodeId, why: Obstacle) -> String {
     if why == Obstacle::Leads {
         return format!("node {node} {why}");
@@ -118,7 +129,7 @@ fn describe_unfit(NodeId(node): NodeId, why: Obstacle) -> String {
 fn reasons(unfit: &[(NodeId, Obstacle)]) -> String {
     let one = |(node, why): &(NodeId, Obstacle)| match why {
         // Peers parse the `Display` text of this obstacle in other messages, so it cannot change.
-        Obstacle::Silent => format!("node {} is not responding", node.0),
+        Obstacle::Silent => format!("node {} {NOT_RESPONDING}", node.0),
         _ => format!("node {} {why}", node.0),
     };
     let all: Vec<String> = unfit.iter().map(one).collect();
@@ -212,6 +223,17 @@ mod tests {
         let ballot = node.replica().view().expect("it leads");
         let (round, decided, digest) = (1, Slot(decided), None);
         send(node, NodeId(from), Echo { ballot, round, decided, seal: seal(), digest });
+    }
+
+    /// Fails if `handover` would give up on a member that has not echoed a heartbeat yet.
+    #[test]
+    fn both_rejections_identify_a_silent_member() {
+        for (why, expected) in [(Obstacle::Silent, true), (Obstacle::Witness, false)] {
+            let node = NodeId(1);
+            for error in [NoSuccessor::Unfit(node, why), NoSuccessor::Nobody(vec![(node, why)])] {
+                assert_eq!(NoSuccessor::names_silent_member(&error.to_string()), expected);
+            }
+        }
     }
 
     /// Fails if a witness, a silent or lagging member, or one of an earlier release can be the

@@ -11,7 +11,7 @@ use crate::cli::node::member;
 use crate::client::Probe;
 use crate::client::admin::{self, wait_for_leader};
 use crate::cluster::Cluster;
-use crate::node::Obstacle;
+use crate::node::NoSuccessor;
 use crate::paxos::NodeId;
 use crate::wire::client::NodeStatus;
 
@@ -75,7 +75,7 @@ async fn request_transfer(
         let Err(why) = leader.hand_over(to).await.map_err(unanswered::by_link)? else {
             return Ok(start);
         };
-        if start >= until || !why.contains(&Obstacle::Silent.to_string()) {
+        if start >= until || !NoSuccessor::names_silent_member(&why) {
             return Err(unanswered::by_reason(&why));
         }
         sleep(RETRY_DELAY).await;
