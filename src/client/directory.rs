@@ -301,7 +301,7 @@ mod tests {
 
     /// Fails if a running client takes the members from the file of a twin, or none from its own.
     #[test]
-    fn a_file_with_another_id_gives_no_members() {
+    fn cluster_file_with_a_different_id_is_ignored() {
         let cluster = cluster("reloaded", &[(0, "a:1")]);
         let file = tempfile::NamedTempFile::new().expect("a file");
         expect_id(&cluster, ClusterId(1));

@@ -318,7 +318,7 @@ mod tests {
 
     /// Fails if node ids are used as indexes, or if an initial view prints a configuration number.
     #[test]
-    fn views_count_anew_in_each_configuration() {
+    fn view_numbers_restart_in_each_configuration() {
         let ballot = |lowest: Ballot, rounds, node| Ballot {
             round: lowest.round + rounds,
             node: NodeId(node),

@@ -238,7 +238,7 @@ mod tests {
     /// Fails if a timeout counts as proof that nothing happened, or if a failed query hides the
     /// command that the same call has sent before it.
     #[test]
-    fn the_errors_of_lock_and_poll_clients_answer_for_the_whole_call() {
+    fn lock_and_poll_errors_report_whether_any_command_may_have_applied() {
         let refused = Refused { cause: String::new(), is_final: true };
         let too_long = Error::TooLong(BODY_BYTES_MAX + 1);
         let table = [

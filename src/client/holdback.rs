@@ -379,7 +379,7 @@ mod tests {
 
     /// Fails if a barrier that is never answered counts as a slow link for ever.
     #[test]
-    fn a_backlog_lasts_no_longer_than_its_bytes_need() {
+    fn unanswered_barrier_stops_counting_as_a_slow_link() {
         let mut it = HoldbackHarness::holding(&[request(1)]);
         assert!(!it.holdback.is_backlogged(160_000, it.at(0)));
         it.barrier(0);

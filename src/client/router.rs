@@ -551,7 +551,7 @@ mod tests {
 
     /// Fails if incoming pages keep a client at a follower that cannot forward its requests.
     #[test]
-    fn a_follower_without_progress_is_left() {
+    fn client_leaves_a_follower_that_cannot_forward_requests() {
         for (awaited, dialed) in [(Awaited::Entries, None), (Awaited::Answers, Some(1))] {
             let mut it = Harness::at_node_0(Some(2));
             assert_eq!(it.dials(awaited, 0), Some(2));

@@ -145,7 +145,7 @@ mod tests {
     /// Fails if the names of members depend on their order in the file, or if `Cluster::read`
     /// refuses a file with this table.
     #[test]
-    fn names_and_rights_are_read_beside_the_cluster() {
+    fn tls_names_and_permissions_are_read_from_the_cluster_file() {
         let text = format!("cluster = \"room\"\n{NODES}[tls]\nadmins = [\"ops\"]\n");
         let (cluster, access) = (Cluster::parse(&text), Access::parse(&text).expect("rights"));
         assert_eq!(access.members().collect::<Vec<_>>(), ["node-0.room", "db1.example.com"]);
@@ -169,7 +169,7 @@ mod tests {
 
     /// Fails if an invalid name is accepted: its owner would not get the listed permissions.
     #[test]
-    fn names_that_no_certificate_has_are_refused() {
+    fn invalid_certificate_names_are_rejected() {
         let read = |table: &str| {
             let text = format!("cluster = \"room\"\n{NODES}{table}");
             Access::parse(&text).expect_err(table)

@@ -216,7 +216,7 @@ admins = [\"ops\"]
     /// Fails if a comment, a right or a name in a certificate gets lost, if a former member stays,
     /// or if the second call changes anything.
     #[test]
-    fn everything_but_the_members_stays_as_it_was() {
+    fn rewriting_the_cluster_file_changes_only_the_members() {
         let new = members(&[(1, "10.0.0.9:7000"), (2, "10.0.0.3:7000"), (3, "10.0.0.4:7000")]);
         assert_eq!(revise(OLD, &new, 4).expect("a file"), NEW);
         assert_eq!(revise(NEW, &new, 4).expect("a file"), NEW);
@@ -228,7 +228,7 @@ admins = [\"ops\"]
 
     /// Fails if a file with inline tables for its members is corrupted.
     #[test]
-    fn a_file_in_another_form_is_refused() {
+    fn rewriting_rejects_members_in_inline_tables() {
         let text = "cluster = \"room\"\nnode = [{ id = 0, address = \"a:1\" }]\n";
         let new = members(&[(0, "a:1"), (1, "b:1")]);
         assert!(revise(text, &new, 2).expect_err("refused").contains("[[node]] table first"));

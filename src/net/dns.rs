@@ -199,7 +199,7 @@ mod tests {
 
     /// Fails if the last answer is never used, or is used for ever.
     #[tokio::test]
-    async fn the_last_answer_counts_while_the_name_servers_are_away() {
+    async fn cached_address_is_used_during_a_dns_outage() {
         const NAME: &str = "away.test:1";
         let refused = |_: &str| Err(io::ErrorKind::TimedOut.into());
         assert!(resolve_with(NAME, refused).await.is_err());
@@ -210,7 +210,7 @@ mod tests {
 
     /// Fails if the runtime waits for a lookup, or if each caller starts a thread of its own.
     #[test]
-    fn nobody_waits_for_a_lookup_that_does_not_end() {
+    fn hanging_lookup_does_not_block_the_runtime() {
         const NAME: &str = "silent.test:1";
         let (end, ended) = mpsc::channel::<()>();
         let (ended, lookups) = (Arc::new(Mutex::new(ended)), Arc::new(AtomicUsize::new(0)));

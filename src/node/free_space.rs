@@ -120,7 +120,7 @@ mod tests {
 
     /// Fails if the mark that the log names is not the one at which the shortage ends.
     #[test]
-    fn a_shortage_ends_at_the_mark() {
+    fn low_space_state_ends_at_the_logged_threshold() {
         let mut watch = FreeSpace::new(None);
         for (free_mib, mark_mib) in [(250, 282), (281, 282), (230, 262), (100, 256), (255, 256)] {
             watch.record(disk(free_mib, 5000), 0, 20);

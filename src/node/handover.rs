@@ -265,7 +265,7 @@ mod tests {
     /// Fails if the members can change although an earlier release could not follow, or although no
     /// majority of the new members answers, or while another change is under way.
     #[test]
-    fn members_change_if_the_new_ones_can_go_on() {
+    fn membership_change_needs_a_compatible_and_responsive_majority() {
         let mut node = leading();
         let change = Change::Remove(NodeId(1));
         let refused = |node: &Leader| node.members_after(&change).expect_err("refused").to_string();
@@ -292,7 +292,7 @@ mod tests {
     /// Fails if a member that enters a configuration late must wait for the next Prepare. Also
     /// fails if a member that still cannot enter gets one: it would ask again at once, and so on.
     #[test]
-    fn who_enters_late_is_asked_for_its_promise() {
+    fn member_that_enters_a_configuration_late_gets_a_prepare() {
         let mut node = leading();
         let mut members = node.replica().config().present();
         members.number += 1;
@@ -332,7 +332,7 @@ mod tests {
     /// Fails if a promotion, a removal or a leadership transfer measures lag only in slots, not in
     /// bytes. Also fails if a learner is promoted before it has learned of its own addition.
     #[test]
-    fn few_long_commands_are_a_lag() {
+    fn member_lag_is_measured_in_bytes_as_well_as_slots() {
         let (learner, store) = (NodeId(6), Incarnation(1));
         let (id, address) = (learner, "a:1".into());
         let added = MemberEntry { id, address, is_witness: false, votes: false, store };

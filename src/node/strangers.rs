@@ -104,7 +104,7 @@ mod tests {
     /// Fails if one stale address stops a new store at once, or while the real member is known, or
     /// if an emptied store is never stopped.
     #[test]
-    fn only_a_majority_or_a_lasting_stranger_stops_an_empty_store() {
+    fn empty_store_stops_only_for_a_foreign_majority_or_persistent_foreign_peer() {
         let mut strangers = Strangers::default();
         let late = 5 + STRANGER_TIMEOUT_MS;
         assert_eq!(strangers.on_stranger(NodeId(1), Answer, 3, 5), Suspicion::Possible);

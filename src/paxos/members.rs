@@ -261,7 +261,7 @@ mod tests {
 
     /// Fails if a new node votes at once, if an id is reused, or if the list is not sorted by id.
     #[test]
-    fn members_come_and_go() {
+    fn new_members_start_as_learners_and_ids_are_not_reused() {
         let (three, vote, remove) = (first(3, &[]), Change::Vote, Change::Remove);
         let four = after(&three, &[learner(3, false)]).expect("a learner");
         assert_eq!((four.to_string(), four.voters().count()), ("0, 1, 2, 3 (learner)".into(), 3));
@@ -280,7 +280,7 @@ mod tests {
 
     /// Fails if witnesses alone can be a majority: nobody could send a new member the state.
     #[test]
-    fn a_majority_has_a_state() {
+    fn witnesses_alone_cannot_form_a_majority() {
         let refused =
             |members: Members, change| members.after(&change).expect_err("refused").to_string();
         let remove = |id| Change::Remove(NodeId(id));

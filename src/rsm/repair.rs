@@ -137,7 +137,7 @@ mod tests {
     /// Fails if copies are used without the check of the hash, or if one outside the damaged part
     /// spoils a repair.
     #[test]
-    fn only_the_right_copies_complete_a_damaged_part() {
+    fn repair_accepts_only_copies_that_match_the_hash() {
         let from = Extent::default().then(Slot(1), b"before");
         let whole = [entry(3, "a"), entry(5, "b"), entry(8, "c")];
         let entries = vec![entry(3, "a"), entry(8, "c")];

@@ -193,7 +193,7 @@ mod tests {
 
     /// Fails if an unknown service counts as the default, or if a store needs a record.
     #[test]
-    fn the_record_of_a_store_precedes_its_identity() {
+    fn recorded_service_takes_precedence_over_the_store_identity() {
         let name = |identity, recorded| of_store(identity, recorded).map(|spec| spec.name);
         assert_eq!((name("room", None), name("vault/lock", None)), (Ok("chat"), Ok("lock")));
         assert_eq!(name("room", Some("poll")), Ok("poll"));

@@ -448,7 +448,7 @@ mod tests {
 
     /// Fails if line numbers start at 0, or if binary data counts as text.
     #[test]
-    fn what_is_no_text_is_refused_with_its_line() {
+    fn binary_input_is_rejected_with_its_line_number() {
         let cases: [(&[u8], usize, Cause); 6] = [
             (b"a\nb\r\ncaf\xe9\n", 3, Cause::NotUtf8(0xe9)),
             (b"\xef\xbb\xbfa\nb\0", 2, Cause::Zero),

@@ -109,7 +109,7 @@ mod tests {
 
     /// Fails if a step of the folding is missing, for the query or for the text.
     #[test]
-    fn the_keyboard_does_not_count() {
+    fn search_normalizes_both_query_and_text() {
         for (one, other) in [
             ("resume", "Résumé"),
             ("résumé", "re\u{301}sume\u{301}"),

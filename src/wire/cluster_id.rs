@@ -236,7 +236,7 @@ mod tests {
 
     /// Each row fails if one condition of the rule is dropped.
     #[test]
-    fn members_and_strangers_are_told_apart() {
+    fn members_are_distinguished_from_nodes_of_other_clusters() {
         let settled = node(Settled(A), &[1, 2, 3]);
         let upgraded = node(Proposed(A), &[1, 2, 3]);
         let inherited = node(Missing, &[1, 0, 3]).stores;
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_read_as_people_paste_it() {
+    fn id_parsing_accepts_pasted_variants() {
         let id = ClusterId(0xab);
         assert_eq!(id.to_string(), "000000000000000000000000000000ab");
         for text in [id.to_string(), format!(" {}\r\n", id.to_string().to_uppercase())] {

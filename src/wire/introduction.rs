@@ -320,7 +320,7 @@ mod tests {
 
     /// Fails if an unknown or missing part is an error.
     #[test]
-    fn parts_of_a_later_release_are_skipped_and_missing_ones_done_without() {
+    fn unknown_and_missing_parts_are_tolerated() {
         let own = Introduction::own(Some(members(3, 2)));
         let mut parts = Parts::from(own.clone());
         parts.insert(1, (999, Bytes::from_static(b"of a later release")));
@@ -360,7 +360,7 @@ mod tests {
     /// Fails if a restored node accepts a formatted node, or a node restored from another backup.
     /// Release 0.1.0 reports nothing, and its nodes always count as formatted.
     #[test]
-    fn nodes_that_began_differently_are_in_conflict() {
+    fn nodes_from_different_restores_conflict() {
         let own = |restored| Introduction { restored, ..Introduction::own(Some(members(3, 9))) };
         let of = |slot, hash| own(Some(Digest { slot: Slot(slot), hash }));
         let (ours, formatted) = (of(7, 1), own(None));
@@ -381,7 +381,7 @@ mod tests {
     /// Fails if lists of different length match, or if a witness matches a replica. Also fails if a
     /// client is refused because it reports no members.
     #[test]
-    fn nodes_that_count_other_members_are_in_conflict() {
+    fn nodes_with_different_member_lists_conflict() {
         let own = |members| Introduction::own(Some(members));
         let (three, five) = (own(members(3, 9)), own(members(5, 9)));
         let reason = five.conflict(&three).expect("other members");
@@ -396,7 +396,7 @@ mod tests {
     /// Fails if a lagging node refuses later members, if a removed node is never informed, or if an
     /// unknown node is accepted.
     #[test]
-    fn nodes_of_different_times_belong_together() {
+    fn nodes_in_different_configurations_of_one_cluster_are_compatible() {
         let at = |number, next_id| {
             let seats = [1, 2, next_id - 1].map(|id| {
                 let address = format!("a:{id}");

@@ -52,7 +52,7 @@ const ROLES: &[(&str, Role)] = &[
 
 /// Name prefixes of the tests that take ten seconds or more.
 const LONG: &[&str] = &[
-    "api::leaders",
+    "api::guarantees_hold_while_leaders",
     "api::python::the_programs",
     "cli::demonstrations::the_",
     "consensus::views::",

@@ -155,7 +155,7 @@ mod tests {
     /// Fails if bytes stop counting before their last clone is gone, if a short answer waits, if a
     /// long one does not, or if a repeated read keeps more than it needs.
     #[tokio::test]
-    async fn a_long_answer_waits_until_others_are_sent() {
+    async fn large_responses_wait_for_the_memory_budget() {
         let budget = Budget::new();
         let answer = |bytes| budget.read(move |it| async move { it.attach(vec![0; bytes]) });
         let unsent = answer(BUDGET_BYTES).await.expect("room").slice(1..);

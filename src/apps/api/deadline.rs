@@ -157,7 +157,7 @@ mod tests {
 
     /// Fails if a call that is read just after a pause counts as new, or if later calls do not.
     #[test]
-    fn calls_after_a_pause_count_from_before_it() {
+    fn requests_read_after_a_pause_are_dated_before_it() {
         let mut estimate = Estimate::default();
         (0..SAMPLES).for_each(|_| estimate.sample(1000));
         assert_eq!(deadline(&estimate, 30_000), Some(1000 + LIFETIME_MS));

@@ -150,7 +150,7 @@ mod tests {
 
     /// Fails if a shape that a common sender uses gives no line.
     #[test]
-    fn each_shape_of_a_message_gives_its_text() {
+    fn text_is_extracted_from_common_webhook_payloads() {
         let cases = [
             (r#"{"text":"a\r\nb\tc\u001b","username":"x","blocks":null}"#, "a\nb\tc"),
             (r#"{"text":"","attachments":[{"text":"b","title":"a","fallback":""}]}"#, "a\nb"),

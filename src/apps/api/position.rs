@@ -240,7 +240,7 @@ mod tests {
     /// Fails if the stores decide between names with ids, if a name without an id is lost with the
     /// members that have the highest node ids, or if a released gateway would refuse a new name.
     #[test]
-    fn the_id_decides_and_released_names_stay_valid() {
+    fn cluster_id_identifies_the_log_and_older_log_names_stay_valid() {
         let given = |name: LogName| LogName::try_from(name.to_string()).expect("a name");
         let first = given(with_id("a", Some(1), 0, &[5, 5, 5]));
         assert!(first.is_same_log(&with_id("a", Some(1), 0, &[6, 6, 6])));

@@ -100,7 +100,7 @@ mod tests {
     /// Fails if repeats or ever new reasons flood the log, if strangers silence a token, or if a
     /// lasting fault is logged only once.
     #[test]
-    fn each_token_has_a_few_lines_a_minute() {
+    fn rejection_logging_is_rate_limited_per_token() {
         let log = RefusalLog::default();
         let now = Instant::now();
         let logged = (0..100).filter(|it| log.record(&TokenName(None), &it.to_string(), now));

@@ -136,7 +136,7 @@ mod tests {
 
     /// Fails if a word widens a token, or if a pattern passes although only a part is covered.
     #[test]
-    fn each_word_narrows_a_token() {
+    fn each_permission_restricts_a_token() {
         let topics = ["a", "ab", "a*", "*"].map(Area::Topic);
         let areas = [[Area::Room, Area::Locks, Area::Polls, Area::SomeTopic], topics].concat();
         let cases = [

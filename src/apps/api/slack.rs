@@ -241,7 +241,7 @@ mod tests {
 
     /// Fails if a link does not work, if an escape stays, or if plain text is taken for markup.
     #[test]
-    fn markup_becomes_what_a_reader_sees() {
+    fn slack_markup_is_converted_to_plain_text() {
         let cases = [
             (
                 "<https://ci/j?a=7&amp;b|nightly>: p99 &gt; 2",

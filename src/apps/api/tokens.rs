@@ -201,7 +201,7 @@ mod tests {
 
     /// Fails if the file's encoding, line ends or spacing change the parsed tokens.
     #[test]
-    fn files_as_people_save_them_give_the_same_tokens() {
+    fn token_file_parsing_ignores_encoding_and_whitespace() {
         let token = |secret, name: &str, rights: &[&str]| {
             let rights = Rights::parse(rights).expect("rights");
             (SecretHash::of(secret), Token { name: name.to_owned(), rights })
@@ -224,7 +224,7 @@ mod tests {
 
     /// Fails if a bad line is skipped or misread, or if its error quotes the secret.
     #[test]
-    fn a_bad_line_is_named_and_not_quoted() {
+    fn invalid_token_line_is_reported_without_its_secret() {
         let lines = [
             "hunter2",
             "bob,hunter2",

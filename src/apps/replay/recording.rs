@@ -87,7 +87,7 @@ mod tests {
     /// Fails if a long run is never trimmed, if the recording does not begin with a frame, or if
     /// summary steps evict the other steps.
     #[test]
-    fn the_newest_steps_stay() {
+    fn trimming_a_recording_keeps_the_newest_steps() {
         let frame = |t| Moment { t, n: None, what: What::Frame(Vec::new()) };
         let brief = |t| Moment { t, n: None, what: What::Brief {} };
         let mut recording = Recording::default();

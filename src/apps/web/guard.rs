@@ -234,7 +234,7 @@ mod tests {
 
     /// Fails if DNS rebinding or a foreign origin is accepted, or if an allowed page is refused.
     #[test]
-    fn only_own_pages_get_in() {
+    fn foreign_origins_and_dns_rebinding_are_rejected() {
         let other = uri::Authority::from_static("10.0.0.2:7080");
         let names = ["room.example", "https://Hall.example:8443/chat/"].map(str::to_owned);
         let guard = Guard::new(&names, &[other, uri::Authority::from_static("127.0.0.1:7090")]);

@@ -251,7 +251,7 @@ mod tests {
 
     /// Fails if another cluster's file, or a file that is no cluster file, is overwritten.
     #[test]
-    fn the_file_of_another_cluster_stays() {
+    fn file_of_a_different_cluster_is_not_overwritten() {
         let folder = tempfile::tempdir().expect("a folder");
         let [file, hall] = ["room.toml", "hall.toml"].map(|name| folder.path().join(name));
         let present = present(&file);

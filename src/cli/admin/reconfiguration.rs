@@ -148,7 +148,7 @@ mod tests {
 
     /// Fails if a reworded refusal gets no advice, or the wrong advice.
     #[test]
-    fn a_refusal_says_what_helps() {
+    fn each_rejection_gets_matching_advice() {
         let [one, two] = [NodeId(1), NodeId(2)];
         let witnesses = |witnesses| Impossible::Witnesses { witnesses, members: 2 * witnesses };
         let cases = [

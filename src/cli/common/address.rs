@@ -34,7 +34,7 @@ mod tests {
 
     /// Fails if a port alone is refused or opened to other machines, or if a URL passes as a host.
     #[test]
-    fn a_port_alone_stays_on_this_machine() {
+    fn bare_port_means_a_loopback_address() {
         assert_eq!(http("8080").as_deref(), Ok("127.0.0.1:8080"));
         for text in ["0.0.0.0:8080", "[::1]:0", "localhost:80"] {
             assert_eq!(http(text).as_deref(), Ok(text));

@@ -67,7 +67,7 @@ mod tests {
     /// Fails if a level is missing, if spaces matter, or if a target is refused or mistaken for a
     /// level.
     #[test]
-    fn levels_are_what_people_call_them() {
+    fn common_log_level_spellings_are_accepted() {
         let cases = [
             ("warn", "warn"),
             ("warning", "warn"),
@@ -94,7 +94,7 @@ mod tests {
 
     /// Fails if an unknown word is taken for a target, which would silence all messages.
     #[test]
-    fn a_word_that_is_no_level_is_refused_with_the_levels() {
+    fn unknown_log_level_error_lists_the_valid_levels() {
         let levels = "expected off, error, warn, info, debug, trace";
         for (given, word) in [
             ("warnign", "\"warnign\" is not a log level"),

@@ -38,7 +38,7 @@ mod tests {
 
     /// Fails if paths are compared as text, or if a mount in memory counts as lasting.
     #[test]
-    fn only_mounts_on_a_disk_last() {
+    fn only_disk_backed_mounts_count_as_persistent() {
         let mounts = "1 0 0:1 / / rw - overlay overlay rw\n\
                       2 1 8:1 /v /var/lib/indelible rw shared:1 - ext4 /dev/sda1 rw\n\
                       3 2 0:2 / /var/lib/indelible/tmp rw - tmpfs tmpfs rw\n\

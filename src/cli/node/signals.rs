@@ -135,7 +135,7 @@ mod tests {
     /// Fails if SIGHUP ends a node without a terminal, or if log rotation ends a node that has
     /// outlived its terminal.
     #[tokio::test]
-    async fn a_terminal_is_lost_for_a_short_time_only() {
+    async fn sighup_stops_a_node_only_just_after_its_terminal_closes() {
         let now = Instant::now();
         assert_eq!(Terminal::next(None, false, now), Terminal::None, "a daemon");
         assert_eq!(Terminal::next(Some(Terminal::None), true, now), Terminal::None);

@@ -254,7 +254,7 @@ mod tests {
 
     /// Each row fails if one branch of `count`, `verdict` or `is_mostly_silent` is dropped.
     #[test]
-    fn a_majority_decides_and_a_minority_only_until_one_answers() {
+    fn cluster_choice_is_provisional_until_a_majority_responds() {
         let cases = [
             ("baa", "final [a]"),
             ("aa,bbb", "final [a]"),
@@ -290,7 +290,7 @@ mod tests {
     /// Fails if a node that starts just after a tally becomes the final choice, or if an emptied
     /// store is chosen or counts as another cluster.
     #[test]
-    fn one_connection_decides_nothing_for_good() {
+    fn single_connection_does_not_finalize_the_cluster_choice() {
         let mut choice = Choice::default();
         assert_eq!(admit(&mut choice, 'e'), Ok(()));
         assert!(choice.is_open());

@@ -47,7 +47,7 @@ async fn response(stream: &mut TcpStream) -> String {
 /// Fails if unfinished requests lock other clients out, if a connection in use is evicted, or if a
 /// refusal has no reason.
 #[tokio::test]
-async fn only_connections_without_a_request_give_way() {
+async fn only_connections_without_a_request_are_evicted() {
     let address = start(2, None).await;
     let mut idle = Vec::new();
     for _ in 0..5 {
@@ -187,7 +187,7 @@ async fn a_fast_sender_is_paused() {
 /// Fails if a closed stream keeps its place until its regular heartbeats, or if a stream ends
 /// because its client has shut down its sending side.
 #[tokio::test]
-async fn the_end_of_the_input_brings_heartbeats_forward() {
+async fn half_close_triggers_early_heartbeats() {
     let address = start(1, None).await;
     let mut stream = send(address, "GET /idle HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(response(&mut stream).await.starts_with("HTTP/1.1 200"));

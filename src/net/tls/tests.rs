@@ -44,7 +44,7 @@ fn names_and_dates_are_found_in_a_certificate() {
 /// Fails if a reload accepts an invalid pair or ignores a valid pair. Also fails if a second
 /// authority in the file is not trusted.
 #[test]
-fn only_a_pair_that_fits_replaces_the_old_one() {
+fn reload_accepts_only_a_valid_certificate_and_key() {
     let folder = tempfile::tempdir().expect("a folder");
     let (old, new) = (authority(), authority());
     let until = |days| SystemTime::now() + days * DAY;
@@ -126,7 +126,7 @@ fn a_wrong_folder_is_refused_with_the_reason() {
 
 /// Fails if the error for a wrong folder does not suggest the correct folder nearby.
 #[test]
-fn a_wrong_folder_leads_to_the_right_one() {
+fn wrong_directory_error_suggests_the_correct_one() {
     let parent = tempfile::tempdir().expect("a folder");
     let right = parent.path().join("client-ann");
     fs::create_dir(&right).expect("a folder");
@@ -147,7 +147,7 @@ fn a_wrong_folder_leads_to_the_right_one() {
 
 /// Fails if the warning comes too late, or is always given.
 #[test]
-fn a_certificate_that_ends_soon_is_worth_a_warning() {
+fn expiring_certificate_causes_a_warning() {
     let folder = tempfile::tempdir().expect("a folder");
     let ours = authority();
     let pair = ours.sign("node-0.room", Owner::Member, SystemTime::now() + 100 * DAY);
@@ -277,7 +277,7 @@ fn the_earliest_expiry_in_the_chain_counts() {
 
 /// Fails if the reader depends on encodings, line ends or blanks, or trusts a commented-out block.
 #[test]
-fn pem_is_read_as_people_save_and_join_it() {
+fn pem_parsing_ignores_encoding_and_whitespace() {
     let (folder, ours, pair) = folder_of_node();
     let (own, other) = (&pair.certificate, &authority().pair().certificate.clone());
     let utf16 = |text: &str| -> Vec<u8> {
@@ -336,7 +336,7 @@ fn only_regular_files_within_the_limit_are_read() {
 
 /// Fails if a node starts with a chain that fits into no handshake.
 #[test]
-fn a_chain_that_no_handshake_carries_is_refused() {
+fn chain_too_large_for_a_handshake_is_rejected() {
     let (folder, _, pair) = folder_of_node();
     let bundle: String = (0..3).map(|_| issuer(&"x".repeat(12 << 10), 9, None).pem()).collect();
     fs::write(folder.path().join("node.crt"), pair.certificate + &bundle).expect("writes");

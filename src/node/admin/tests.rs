@@ -58,7 +58,7 @@ impl TestCluster<Stateless> {
 /// Fails if a leader accepts an order that its successor would never see, if it refuses one for
 /// good, or if it refuses a preview.
 #[test]
-fn orders_during_a_handover_are_refused_until_it_ends() {
+fn admin_commands_are_rejected_during_a_handover() {
     let mut cluster = TestCluster::with_one_session();
     let members = cluster.node(0).members_after(&Change::Vote(NodeId(1))).expect("all answer");
     cluster.begin_failing_handover();
@@ -76,7 +76,7 @@ fn orders_during_a_handover_are_refused_until_it_ends() {
 
 /// Fails if an order is accepted behind a change, or while the leader campaigns after it.
 #[test]
-fn orders_during_a_change_are_refused_until_the_next_ballot_leads() {
+fn admin_commands_are_rejected_during_a_membership_change() {
     let mut cluster = TestCluster::with_one_session();
     cluster.change().expect("all answer");
     let mut has_campaigned = false;
@@ -92,7 +92,7 @@ fn orders_during_a_change_are_refused_until_the_next_ballot_leads() {
 
 /// Fails if a handover overtakes an order that was accepted, but not yet proposed.
 #[test]
-fn an_accepted_order_precedes_a_handover() {
+fn accepted_admin_command_precedes_a_handover() {
     let mut cluster = TestCluster::with_one_session();
     cluster.order_policy(false).expect("it leads");
     cluster.handle(0, Event::Handover(NodeId(1)));
@@ -103,7 +103,7 @@ fn an_accepted_order_precedes_a_handover() {
 /// Fails if a change overtakes an order that was accepted, but not yet proposed. Also fails if an
 /// injected hole comes between the two, and blocks the change.
 #[test]
-fn an_accepted_order_precedes_a_change() {
+fn accepted_admin_command_precedes_a_membership_change() {
     let mut cluster = TestCluster::with_one_session();
     cluster.node(0).replica.on_skip(1);
     cluster.order_policy(false).expect("it leads");
@@ -114,7 +114,7 @@ fn an_accepted_order_precedes_a_change() {
 
 /// Fails if the end of a session is dropped in a handover, and its client is not told.
 #[test]
-fn an_end_during_a_handover_is_refused() {
+fn ending_a_session_is_rejected_during_a_handover() {
     let mut cluster = TestCluster::with_one_session();
     let client = ClientId(1);
     cluster.open_session(client);
@@ -130,7 +130,7 @@ fn an_end_during_a_handover_is_refused() {
 
 /// Fails if a change separates the refusal of a session from its end, so that the session stays.
 #[test]
-fn a_session_that_is_refused_during_a_change_does_not_stay() {
+fn session_rejected_during_a_membership_change_is_removed() {
     let mut cluster = TestCluster::with_one_session();
     cluster.open_session(ClientId(1));
     cluster.run(50);

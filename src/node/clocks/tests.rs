@@ -162,7 +162,7 @@ fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
 
 /// Fails if a report that waited in a queue is taken for a slow clock.
 #[test]
-fn a_late_report_blames_no_clock() {
+fn delayed_report_is_not_mistaken_for_a_slow_clock() {
     let mut cluster = TestCluster::with_clocks([0; 3], &[]);
     let mut paused = cluster.nodes.remove(&1).expect("runs");
     paused.peers.reports.expire_timer();

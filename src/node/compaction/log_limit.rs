@@ -243,7 +243,7 @@ mod tests {
 
     /// Fails if the margin ignores the size of the commands, or is off by one slot.
     #[test]
-    fn the_margin_has_a_share_of_the_bytes() {
+    fn trim_margin_is_limited_by_command_size() {
         let weights = [100, 900, 600, 400, 100];
         let commands = weights.into_iter().map(command).collect();
         let state = AcceptorState::replay([Record::Learned { first: Slot(0), commands }]);

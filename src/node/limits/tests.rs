@@ -70,7 +70,7 @@ impl TestCluster<Lines> {
 /// Fails if a minority of full disks stops lines, if anything else is refused, if a refused line is
 /// applied, or if a retry at another leader hides the refusal.
 #[test]
-fn lines_need_a_majority_with_space() {
+fn messages_need_a_majority_with_free_space() {
     let mut cluster = TestCluster::speaking(NEWEST);
     cluster.set_short(2, true);
     assert_eq!(cluster.send(1, 0, "line"), None);
@@ -97,7 +97,7 @@ fn a_member_that_is_down_has_no_space() {
 
 /// Fails if a stand-in is proposed that a member would pass to its state machine.
 #[test]
-fn nothing_is_refused_beside_an_earlier_release() {
+fn limits_are_not_enforced_while_an_older_release_is_a_member() {
     let mut cluster = TestCluster::speaking(SHORTAGES - 1);
     (0..2).for_each(|id| cluster.set_short(id, true));
     assert_eq!(cluster.send(1, 0, "line"), None);
@@ -137,7 +137,7 @@ fn only_abandoned_sessions_are_evicted() {
 /// Fails if leased sessions have no limit, if sessions without a lease take their room, or if a
 /// refused request is applied when its copy arrives after the table has room again.
 #[test]
-fn a_leased_session_is_refused_for_good() {
+fn leased_session_over_the_limit_is_rejected_permanently() {
     const HOUR_MS: u64 = 3_600_000;
     let mut cluster = TestCluster::speaking(NEWEST);
     cluster.node(0).limits.session_bounds.sessions = 2;

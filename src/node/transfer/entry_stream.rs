@@ -117,7 +117,7 @@ mod tests {
 
     /// Fails if the bytes of a range depend on the ranges that were read before it.
     #[test]
-    fn any_range_can_follow_any_other() {
+    fn range_reads_are_independent_of_earlier_reads() {
         let (mut archive, mut extents) = (Archive::default(), vec![Extent::default()]);
         for (slot, bytes) in [(1, 0), (2, 90), (7, 3), (8, 0), (20, 11)] {
             archive.append(Slot(slot), vec![slot as u8; bytes].into());

@@ -43,7 +43,7 @@ mod tests {
 
     /// Fails if a burst of failures is reported, or two failures, or a transfer that advances.
     #[test]
-    fn only_lasting_failures_without_progress_count() {
+    fn only_persistent_transfer_failures_are_reported() {
         let are_lasting = |count: u64, ticks: u64, entries: u64| {
             let mut failures = Failures::default();
             (1..=count).for_each(|it| failures.record_timeout(it * entries, 5000 + it * ticks));

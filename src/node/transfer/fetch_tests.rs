@@ -76,7 +76,7 @@ fn fetch(
 }
 
 #[test]
-fn all_of_it_comes_in_chunks_and_another_source_goes_on_where_one_ended() {
+fn chunked_transfer_resumes_from_a_different_source() {
     let theirs = source(200);
     let (mut transfer, mut archive) = begun();
     let (arrived, whole) = fetch(&mut transfer, &mut archive, &theirs, 100);
@@ -92,7 +92,7 @@ fn all_of_it_comes_in_chunks_and_another_source_goes_on_where_one_ended() {
 }
 
 #[test]
-fn nothing_counts_unless_the_hash_of_the_whole_is_right() {
+fn transfer_with_a_wrong_hash_is_rejected() {
     let (offered, theirs) = source(200);
     let mut forged = Archive::default();
     for (slot, mut body) in theirs.page(Slot(0), usize::MAX) {
@@ -107,7 +107,7 @@ fn nothing_counts_unless_the_hash_of_the_whole_is_right() {
 }
 
 #[test]
-fn an_offer_of_what_is_here_already_is_useless() {
+fn offer_of_already_applied_slots_is_rejected() {
     let archive = Archive::default();
     let mut ours = transfer_at(Slot(200), archive.extent());
     let (ended, asked) = fetch(&mut ours, &mut archive.clone(), &source(200), 100);
@@ -180,7 +180,7 @@ fn an_entry_may_be_longer_than_a_frame() {
 
 /// Fails if a receiver whose entries differ in length waits for bytes that do not exist.
 #[test]
-fn a_transfer_onto_other_entries_fails() {
+fn transfer_fails_if_local_entries_differ() {
     for bytes in [1, 9000] {
         let (mut transfer, mut archive) = begun();
         archive.append(Slot(0), vec![0; bytes].into());
@@ -190,7 +190,7 @@ fn a_transfer_onto_other_entries_fails() {
 
 /// Fails if recovered entries are requested again, or reported as newly received.
 #[test]
-fn it_goes_on_from_what_was_regained() {
+fn transfer_resumes_after_recovered_entries() {
     let theirs = source(200);
     let (mut transfer, mut archive) = begun();
     for (slot, body) in theirs.1.page(Slot(0), 5000 * 120) {
@@ -209,7 +209,7 @@ fn it_goes_on_from_what_was_regained() {
 /// Fails if an older snapshot of a peer is refused, or if excess archive entries stay, since
 /// the hash would never match.
 #[test]
-fn an_offer_of_less_than_is_here_is_enough() {
+fn older_snapshot_is_accepted_and_excess_entries_are_dropped() {
     let (mut transfer, mut archive) = begun();
     for (slot, body) in source(200).1.page(Slot(0), usize::MAX) {
         archive.append(slot, body);
@@ -223,7 +223,7 @@ fn an_offer_of_less_than_is_here_is_enough() {
 /// Fails if an offer with a different history cuts the archive, or if an offer with fewer
 /// entries than this node's own archive is accepted.
 #[test]
-fn an_offer_of_something_else_is_useless() {
+fn offer_with_a_different_history_is_rejected() {
     let (mut transfer, mut archive) = begun();
     for slot in 0..200 {
         archive.append(Slot(slot), Bytes::from_static(b"another"));

@@ -125,7 +125,7 @@ mod tests {
 
     /// Fails if a peer that has lost its state counts as a reason to drop this node's.
     #[test]
-    fn a_peer_in_repair_is_no_other_copy() {
+    fn peer_without_a_state_does_not_justify_dropping_the_local_state() {
         let config = Config::new(NodeId(2), Incarnation(1), 3, Timing::from_election(80));
         let replica = Replica::recover(config, AcceptorState::default());
         let cut = OfferedCut { snapshot_slot: Slot(900), first: Slot(500) };

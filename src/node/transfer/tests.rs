@@ -113,7 +113,7 @@ fn an_abort_restores_the_archive() {
 
 /// Fails if a receiver takes the answer of a peer that is not its source.
 #[test]
-fn only_the_source_is_heard() {
+fn receiver_ignores_peers_other_than_its_source() {
     let mut pair = Pair::new();
     let offer = pair.answers().remove(0);
     assert!(pair.receiver.on_answer(NodeId(0), offer.clone(), &mut pair.received, 0).is_none());

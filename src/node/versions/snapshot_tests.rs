@@ -28,7 +28,7 @@ fn after(newest: u32, activates: bool) -> Executor<Counter> {
 
 /// Fails if the versions that a program knows show in its snapshot or its checkpoint.
 #[test]
-fn a_known_version_leaves_no_trace() {
+fn inactive_version_changes_no_snapshot_or_checkpoint() {
     let (old, new) = (after(1, false).snapshot(), after(2, false).snapshot());
     assert_eq!(codec::encode(&old), codec::encode(&new));
 }

@@ -114,7 +114,7 @@ impl Cluster {
 /// Fails if a step counts at once, if a second step ends the grace period of the first, or if the
 /// grace period is not a day.
 #[test]
-fn a_step_counts_after_a_day_of_measured_time() {
+fn clock_jump_counts_only_after_a_one_day_grace_period() {
     let mut cluster = Cluster::keeping(90 * DAY);
     let old = cluster.write();
     cluster.step(YEAR);
@@ -143,7 +143,7 @@ fn no_grace_period_ends_while_log_time_is_ahead() {
 
 /// Fails if setting log time back confirms the part of a step that it has not undone.
 #[test]
-fn a_step_that_is_undone_in_part_still_waits() {
+fn partly_reverted_clock_jump_keeps_its_grace_period() {
     let mut cluster = Cluster::keeping(90 * DAY);
     let entry = cluster.write();
     cluster.step(YEAR);
@@ -229,7 +229,7 @@ fn a_restored_policy_is_suspended() {
 /// Fails if an entry goes before its age or a day has really passed, under any steps in either
 /// direction, or if the steps grow without bound.
 #[test]
-fn no_entry_goes_early_under_random_steps() {
+fn random_clock_jumps_never_expire_an_entry_early() {
     let mut cut = 0;
     for seed in 0..20 {
         let rng = &mut Rng::with_seed(seed);

@@ -52,7 +52,7 @@ fn apply(executor: &mut Executor<Silent>, slots: std::ops::Range<u64>) {
 
 /// Fails if a checkpoint does not include the state machine or the archive.
 #[test]
-fn what_no_reply_shows_is_in_the_next_checkpoint() {
+fn checkpoint_covers_the_state_machine_and_the_archive() {
     for archives in [false, true] {
         let (mut one, mut other) = (executor(0, archives), executor(1, archives));
         apply(&mut one, 0..7);

@@ -40,7 +40,7 @@ fn policy(max_age_ms: Option<u64>, max_bytes: Option<u64>) -> Command {
 /// Fails if an entry goes that no order or limit names, if one stays far beyond a limit, if the
 /// base is not a prefix of the archive, or if the result depends on when the archive is flushed.
 #[test]
-fn exactly_what_the_limits_name_is_cut() {
+fn retention_truncates_only_entries_beyond_its_limits() {
     for seed in 0..20 {
         let rng = &mut Rng::with_seed(seed);
         let (age, max) = (rng.u64(1..200_000), rng.u64(0..20_000));
@@ -93,7 +93,7 @@ fn exactly_what_the_limits_name_is_cut() {
 
 /// Fails if the dates in a new policy are ignored, or if a snapshot loses the policy or the cut.
 #[test]
-fn dated_history_goes_at_once_and_a_snapshot_keeps_the_state() {
+fn new_policy_truncates_old_history_and_survives_a_snapshot() {
     let mut executor = Executor::new(Journal);
     (0..5).for_each(|slot| drop(executor.apply(Slot(slot), &line(slot, 1000 * slot, 1))));
     assert!(!executor.is_extended());

@@ -202,7 +202,7 @@ mod tests {
 
     /// Fails if there is no limit per address, or if a permit is not freed.
     #[test]
-    fn one_address_leaves_places_for_others() {
+    fn connections_are_limited_per_address() {
         let permits = permits();
         let clients = fill(|| permits.for_client(FAR).ok());
         assert_eq!(clients.len(), 3);
@@ -220,7 +220,7 @@ mod tests {
 
     /// Fails if connections from other addresses can use up the permits reserved for members.
     #[test]
-    fn members_find_a_place_when_strangers_have_taken_all() {
+    fn connection_permits_are_reserved_for_members() {
         let permits = permits();
         let unidentified = fill(|| permits.for_unidentified(HERE, false));
         assert_eq!(unidentified.len(), 100);
@@ -236,7 +236,7 @@ mod tests {
     /// Fails if connections can use up the node's own descriptors, or if the pools shrink although
     /// there are enough descriptors.
     #[test]
-    fn places_leave_descriptors_for_the_nodes_own_files() {
+    fn connection_limits_reserve_descriptors_for_store_files() {
         for (descriptors, peers) in [(128, 2), (256, 6), (1024, 2), (4096, 2), (u64::MAX, 2)] {
             let Sizes { unidentified, members, clients } = Sizes::within(descriptors, peers);
             let open = unidentified + members + clients + OWN_FILES + FILES_PER_PEER * peers;

@@ -84,7 +84,7 @@ mod tests {
     /// Fails if the route to a session that is in use is closed, if that to an idle one or to one
     /// of an ended connection stays, or if closing a route closes the connection.
     #[tokio::test]
-    async fn a_route_lasts_while_its_session_is_called() {
+    async fn routes_of_idle_sessions_are_closed() {
         let (_client, replies) = client().await;
         let (start, (report, closed)) = (Instant::now(), std::sync::mpsc::channel());
         let mut sessions =

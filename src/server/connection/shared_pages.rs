@@ -162,7 +162,7 @@ mod tests {
 
     /// Fails if a page outlives the command that hides one of its entries.
     #[tokio::test]
-    async fn an_old_round_ends_with_the_next_command() {
+    async fn next_command_invalidates_old_shared_pages() {
         let (pages, publish) = node();
         let old = pages.page(Slot(0)).await.expect("a page");
         pages.round.lock().await.began -= 2 * ROUND_MAX;

@@ -178,7 +178,7 @@ mod tests {
 
     /// Fails if a client that never asks again delays the others.
     #[test]
-    fn pauses_last_as_long_as_they_bring_more() {
+    fn batching_waits_only_while_more_requests_arrive() {
         let mut batcher = Batcher::new();
         let mut pauses_of = |arrivals: &[usize]| {
             (0..9).for_each(|_| batcher.expect_request());

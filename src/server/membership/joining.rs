@@ -321,7 +321,7 @@ mod tests {
 
     /// Fails if a repeated change is refused, or if two stores of one learner are confused.
     #[test]
-    fn a_change_that_was_made_is_known_again() {
+    fn repeated_membership_change_is_recognized() {
         let member = |id, votes, store| MemberEntry {
             id: NodeId(id),
             address: "a:1".into(),

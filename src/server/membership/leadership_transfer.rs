@@ -122,7 +122,7 @@ mod tests {
     /// Fails if a transfer counts as done while the old leader campaigns, as it does after a change
     /// of members.
     #[test]
-    fn a_campaign_of_the_old_leader_is_no_success() {
+    fn transfer_is_incomplete_while_the_old_leader_campaigns() {
         let (me, peer, incarnation) = (NodeId(0), NodeId(1), Incarnation(1));
         let mut config = Config::new(me, incarnation, 3, Timing::from_election(400));
         config.recalls = false;

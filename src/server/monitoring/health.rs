@@ -142,7 +142,7 @@ pub(super) mod tests {
 
     /// Fails if a check always passes, or if the loss of a leader fails the liveness check.
     #[test]
-    fn a_node_is_ready_when_it_can_serve_and_lives_as_long_as_it_moves() {
+    fn readiness_needs_a_leader_and_liveness_does_not() {
         let failed = |stats: &Stats, is_stopping| {
             let checks = readiness(Some(stats), is_stopping);
             let failed = checks.iter().filter(|check| !check.is_ok);

@@ -375,7 +375,7 @@ mod tests {
 
     /// Fails if the metrics report another view than `indelible status`, which shows `3:4` here.
     #[test]
-    fn views_count_anew_after_a_change_of_members() {
+    fn view_metric_restarts_after_a_membership_change() {
         let view = Some(View { configuration: 3, number: 4 });
         let scrape = Scrape {
             labels: ["version", "cluster", "service", "node"].map(|name| (name, String::new())),

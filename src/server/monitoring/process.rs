@@ -51,7 +51,7 @@ mod tests {
 
     /// Fails if a field is counted from the wrong end, or if a name with blanks shifts the fields.
     #[test]
-    fn the_fields_are_where_the_manual_has_them() {
+    fn proc_stat_fields_are_parsed_by_position() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194304 1 2 3 4 150 50 0 0 20 0 5 0 1200 9000 33 184467";
         let found = parse(stat, "cpu 1 2\nbtime 1000\nctxt 5\n", 100, 4096).expect("both");
         let (cpu_seconds, memory_bytes, started) = (2.0, 33 * 4096, 1012.0);

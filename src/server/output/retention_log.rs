@@ -93,7 +93,7 @@ mod tests {
 
     /// Fails if each cut gets a line, or if a cut that got none is left out of the next one.
     #[test]
-    fn cuts_in_quick_succession_share_a_line() {
+    fn rapid_truncations_are_logged_in_one_line() {
         let (mut log, start) = (RetentionLog::new(Slot(3)), Instant::now());
         let none = Causes::default();
         let mut line = |first, causes, seconds| {

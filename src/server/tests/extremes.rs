@@ -68,7 +68,7 @@ fn messages(client: ClientId, n: u64) -> Vec<ToNode> {
 
 /// Fails if a node computes with a number of a client or an admin without a bound.
 #[tokio::test]
-async fn no_number_in_a_request_stops_a_node() {
+async fn extreme_numbers_in_requests_do_not_crash_a_node() {
     const LAST: u64 = 7;
     for number in [0, u64::MAX] {
         let servers = TestServers::start(1);

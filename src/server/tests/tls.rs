@@ -200,7 +200,7 @@ fn trusting(folder: &Path) -> ConfigBuilder<ClientConfig, WantsClientCert> {
 /// the error does not name the certificate. Also fails if a client with an old `ca.crt` reports
 /// that the node refuses it.
 #[tokio::test]
-async fn a_client_refuses_those_who_are_no_members() {
+async fn client_rejects_a_server_with_the_wrong_certificate() {
     let ca = TestAuthority::of("vault");
     let names = [("node-1.vault", Owner::Member), ("node-0.vault", Owner::Client)];
     for ((name, owner), expected) in names.into_iter().zip(["not for node-0.vault", "another use"])
@@ -482,7 +482,7 @@ enum Script {
 /// Fails if a crowded node's reason does not reach the caller, or if the caller takes the node for
 /// one without TLS.
 #[tokio::test]
-async fn a_crowded_node_is_worth_another_attempt() {
+async fn connection_limit_error_is_retryable() {
     for mode in [None, Some(Mode::Prefer), Some(Mode::Require)] {
         let error = dial_scripted("crowded", mode, &[Script::Crowded]).await.to_string();
         assert_eq!(Reason::parse(&error), Some(Reason::Crowded), "{mode:?}: {error}");
@@ -493,7 +493,7 @@ async fn a_crowded_node_is_worth_another_attempt() {
 /// Fails if a node that stops during a handshake counts as a permanent refusal, directly or through
 /// the fallback to plain TCP. Also fails without that fallback, which earlier releases need.
 #[tokio::test]
-async fn a_handshake_that_is_cut_short_is_worth_another_attempt() {
+async fn interrupted_handshake_is_retryable() {
     let required = dial_scripted("cut", Some(Mode::Require), &[Script::Close]).await;
     let script = [Script::Close, Script::RequireTls];
     let preferred = dial_scripted("cut", Some(Mode::Prefer), &script).await;

@@ -69,7 +69,7 @@ mod tests {
 
     /// Fails if blanks within a name are removed, or if bytes that are not UTF-8 are lost.
     #[test]
-    fn blanks_around_names_are_cut() {
+    fn lock_names_are_trimmed() {
         let expected: [&[u8]; 6] = [b"a", b"b c", b"\xff", b"", b"d", b"e"];
         assert_eq!(list(b"a, b c\t, \xff ,,d\r, e\n"), expected);
         assert_eq!(cut("\u{a0}d\u{3000}".as_bytes()), b"d");

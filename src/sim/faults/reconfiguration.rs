@@ -181,7 +181,7 @@ mod tests {
     /// member does not shut down.
     #[test]
     #[ignore = "full tier"]
-    fn members_come_and_go_in_a_calm_world() {
+    fn membership_changes_need_no_election_without_faults() {
         for seed in 0..count(2, 8) {
             let mut scenario = Scenario::calm(1 + seed as u16 % 4, 64);
             (scenario.joiners, scenario.load.change_ticks) = (4, 64);

@@ -34,7 +34,7 @@ fn situations(mut world: World) -> BTreeSet<&'static str> {
 
 /// Fails if a change of the simulation makes one of its situations unreachable.
 #[test]
-fn sessions_meet_all_situations() {
+fn simulation_covers_all_session_scenarios() {
     let mut missing = BTreeSet::from([
         ORDERLY_EVICTION,
         "rejection",

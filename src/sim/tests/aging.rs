@@ -55,7 +55,7 @@ fn waits_to_cut(world: &World) -> bool {
 /// time back leaves the wait.
 #[test]
 #[ignore = "full tier"]
-fn a_leap_of_all_clocks_deletes_nothing() {
+fn jump_of_all_clocks_deletes_nothing() {
     let mut world = with_history(90 * DAY_MS, &[(None, 1000, YEAR_MS)]);
     run(&mut world, 1000);
     assert!(waits_to_cut(&world), "{:?}", hold(&world));
@@ -85,7 +85,7 @@ fn a_slow_clock_in_a_bare_majority_deletes_nothing() {
 /// Fails if an outage cuts at once, or if an admin's order does not end the wait.
 #[test]
 #[ignore = "full tier"]
-fn cuts_after_an_outage_wait_for_an_admin() {
+fn truncation_after_an_outage_waits_for_an_admin() {
     let mut world = with_history(30 * DAY_MS, &[]);
     let written = Slot(world.checks.decided());
     world.outage(40 * DAY_MS);
@@ -102,7 +102,7 @@ fn cuts_after_an_outage_wait_for_an_admin() {
 /// cluster without history goes on checking time.
 #[test]
 #[ignore = "full tier"]
-fn history_goes_on_time_when_idle_and_restarted() {
+fn history_expires_on_time_across_idle_periods_and_restarts() {
     const AGE_MS: u64 = 8000;
     for restarts in [false, true] {
         let mut world = with_history(AGE_MS, &[]);

@@ -135,7 +135,7 @@ fn newest_version() -> Executor<All> {
 /// deadline passes. Such a command would stop every member, and again at each start.
 #[test]
 #[ignore = "full tier"]
-fn no_number_in_a_command_stops_a_node() {
+fn extreme_numbers_in_commands_do_not_crash_a_node() {
     let mut executor = newest_version();
     for command in commands() {
         for extreme in with_extremes(&command) {
@@ -154,7 +154,7 @@ fn no_number_in_a_command_stops_a_node() {
 /// Fails if a service computes with a number of a query without a bound.
 #[test]
 #[ignore = "full tier"]
-fn no_number_in_a_query_stops_a_node() {
+fn extreme_numbers_in_queries_do_not_crash_a_node() {
     let mut executor = newest_version();
     for command in commands() {
         apply(&mut executor, command);

@@ -162,13 +162,13 @@ fn failures(setters: &[(&str, Setter)], slots_min: u64) -> Vec<String> {
 /// Fails if a setting is used as a divisor or in a sum without a bound, or admits no command.
 #[test]
 #[ignore = "full tier"]
-fn a_cluster_works_with_any_size() {
+fn cluster_works_with_extreme_size_settings() {
     assert_eq!(failures(&HARMLESS, REQUESTS / 2), [""; 0]);
 }
 
 /// Fails if `Config::bounded` misses a timeout.
 #[test]
 #[ignore = "full tier"]
-fn no_timeout_stops_a_node() {
+fn extreme_timeouts_do_not_crash_a_node() {
     assert_eq!(failures(&BLOCKING, 0), [""; 0]);
 }

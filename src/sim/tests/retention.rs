@@ -38,7 +38,7 @@ fn has_removed(world: &World, node: NodeId) -> bool {
 /// node that was down during the cut, or if a node asks for snapshots for ever.
 #[test]
 #[ignore = "full tier"]
-fn an_idle_cluster_gets_its_room_back() {
+fn truncation_frees_disk_space_in_an_idle_cluster() {
     let mut world = calm(1, 10_000);
     world.scenario.load.request_ticks = u64::MAX / 4;
     world.order(Retain::Before(Slot(150)));
@@ -56,7 +56,7 @@ fn an_idle_cluster_gets_its_room_back() {
 /// Fails if a transfer asks for entries that are cut, or if a store with a gap does not open.
 #[test]
 #[ignore = "full tier"]
-fn a_member_that_was_away_skips_what_is_cut() {
+fn returning_member_skips_truncated_history() {
     for seed in 0..count(3, 20) {
         let (mut world, away) = (calm(seed, 20), NodeId(2));
         world.order(Retain::Policy(RetentionPolicy::new(None, Some(2000)), Vec::new()));
@@ -78,7 +78,7 @@ fn a_member_that_was_away_skips_what_is_cut() {
 /// Runs the first seeds in which an admin cuts the history under random faults.
 #[test]
 #[ignore = "full tier"]
-fn cuts_survive_all_faults() {
+fn truncation_is_safe_under_random_faults() {
     for seed in Feature::Retention.seeds().take(count(2, 40)) {
         if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {
             panic!("seed {seed}: {why}");

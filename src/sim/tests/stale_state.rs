@@ -103,7 +103,7 @@ fn check_room_comes_first(world: &mut World, node: NodeId, first: Slot) {
 /// Fails if a member keeps cut entries while it fetches, after a whole or a partial turnover.
 #[test]
 #[ignore = "full tier"]
-fn a_returning_member_drops_what_is_cut_before_it_fetches() {
+fn returning_member_drops_truncated_history_before_a_transfer() {
     for seed in 0..count(2, 10) {
         for distance in [30, -10] {
             let mut world = begun(seed, None);
@@ -124,7 +124,7 @@ fn a_returning_member_drops_what_is_cut_before_it_fetches() {
 /// lost a vote, or that misleads the audit or a backup. The source is lost as well.
 #[test]
 #[ignore = "full tier"]
-fn a_drop_survives_a_crash_at_any_point() {
+fn dropping_a_stale_state_is_crash_safe() {
     for seed in 0..count(1, 6) {
         for operations in 0..OPERATIONS {
             let mut world = begun(seed * 100 + u64::from(operations), None);
@@ -160,7 +160,7 @@ fn a_state_that_a_witness_relies_on_stays() {
 /// Fails if a replica keeps its state although the witness has a copy of a newer one.
 #[test]
 #[ignore = "full tier"]
-fn a_copy_at_the_witness_frees_a_replica() {
+fn replica_drops_its_state_if_the_witness_has_a_newer_copy() {
     let mut world = begun(1, Some(30));
     let first = cut_without(&mut world, AWAY, 30);
     decide(&mut world, STRETCH);
@@ -174,7 +174,7 @@ fn a_copy_at_the_witness_frees_a_replica() {
 /// must wait for the member that is down.
 #[test]
 #[ignore = "full tier"]
-fn without_a_majority_of_others_only_a_full_disk_drops() {
+fn without_a_majority_of_peers_state_is_dropped_only_on_a_full_disk() {
     for is_short in [false, true] {
         let mut world = begun(2, None);
         cut_without(&mut world, AWAY, 30);
@@ -243,7 +243,7 @@ fn a_returning_witness_drops_its_copy() {
 /// Fails if a witness drops the copy that its log continues, the only one besides the source's.
 #[test]
 #[ignore = "full tier"]
-fn a_copy_that_the_log_continues_stays() {
+fn witness_keeps_the_snapshot_that_its_log_continues() {
     let mut world = begun(4, Some(60));
     stop(&mut world, AWAY);
     decide(&mut world, STRETCH);

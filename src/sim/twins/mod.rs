@@ -243,7 +243,7 @@ mod tests {
     /// Fails if a change of the simulation makes one of its situations unreachable.
     #[test]
     #[ignore = "full tier"]
-    fn twins_meet_in_all_situations() {
+    fn simulation_covers_all_scenarios_of_same_name_clusters() {
         let mut seen = BTreeSet::new();
         for seed in 0..count(24, 48) {
             let mut twins = Twins::new(seed);

@@ -209,7 +209,7 @@ mod tests {
 
     /// Fails if the commands of a damaged, renamed or foreign file are used.
     #[test]
-    fn a_wrong_file_has_no_commands() {
+    fn corrupted_renamed_or_foreign_file_is_ignored() {
         let temporary = tempfile::tempdir().expect("a folder");
         let read = |node, from| folder(temporary.path(), node).read_spilled(Slot(from));
         let path = |slot| SPILLED_LOG.path(temporary.path(), Slot(slot));

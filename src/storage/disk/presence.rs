@@ -64,7 +64,7 @@ mod tests {
 
     /// Fails if another file under the same name is taken for the original.
     #[test]
-    fn a_file_that_was_deleted_moved_or_replaced_is_missed() {
+    fn deleted_moved_or_replaced_file_is_detected() {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, other) = (folder.path().join("file"), folder.path().join("other"));
         fs::write(&path, "first").expect("written");

@@ -232,7 +232,7 @@ mod tests {
 
     /// Fails if the first error causes a panic or ends the thread.
     #[test]
-    fn a_full_disk_under_it_harms_nothing() {
+    fn logging_survives_a_full_disk() {
         let (queue, reader) = pipe();
         drop(reader);
         for _ in 0..3 {

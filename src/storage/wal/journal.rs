@@ -540,7 +540,7 @@ mod tests {
 
     /// Fails if a value that was corrupted in the tail is copied to sled.
     #[test]
-    fn a_changed_tail_is_not_moved() {
+    fn corrupted_tail_value_is_not_copied_to_sled() {
         let mut case = TestJournal::new();
         case.commit(&[300], 0);
         let tail = OpenOptions::new().write(true).open(case.folder.path().join("store/tail"));

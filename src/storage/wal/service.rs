@@ -94,7 +94,7 @@ mod tests {
 
     /// Fails if a start records an uncertain service name, which would lock another service out.
     #[test]
-    fn a_guess_is_never_recorded() {
+    fn uncertain_service_name_is_not_recorded() {
         let new = AcceptorState::default();
         let trimmed = new.clone().then(new.trim(Slot(10)));
         let cases = [

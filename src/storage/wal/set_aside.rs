@@ -138,7 +138,7 @@ mod tests {
 
     /// Fails if a replacement begins although it cannot fit.
     #[test]
-    fn the_replacement_must_fit() {
+    fn replacement_needs_enough_free_space() {
         let folder = tempfile::tempdir().expect("a folder");
         let sparse = fs::File::create(folder.path().join("tail")).expect("a file");
         let free = Space::of(folder.path()).expect("a disk with a size").free;

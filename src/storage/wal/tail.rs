@@ -333,7 +333,7 @@ mod tests {
 
     /// Fails if an old or incomplete record is accepted, or if a fill overwrites the previous fill.
     #[test]
-    fn only_complete_records_of_these_fills_count() {
+    fn stale_and_incomplete_records_are_ignored() {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, device) = (folder.path().join("tail"), OsDevice::new(folder.path()));
         let numbers = |fill| -> Vec<u64> {

@@ -458,7 +458,7 @@ pub(super) mod tests {
 
     /// Fails if the format changes without a new version: older backups would be lost.
     #[test]
-    fn the_file_is_as_it_was() {
+    fn backup_format_is_stable() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("backup");
         let length = write(&path, "chat").expect("written");
@@ -468,7 +468,7 @@ pub(super) mod tests {
 
     /// Fails if a backup loses an activation, or gets the version that earlier releases restore.
     #[test]
-    fn a_backup_with_an_activation_is_as_it_was() {
+    fn backup_format_with_an_activation_is_stable() {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup.v2");
         let reader = Reader::open(&fixture).expect("a backup");
         assert_eq!(reader.header().snapshot.version(), 2);
@@ -481,7 +481,7 @@ pub(super) mod tests {
 
     /// Fails if the format of large states changes without a new version.
     #[test]
-    fn a_state_in_pieces_is_as_it_was() {
+    fn backup_format_of_large_states_is_stable() {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup.v3");
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("backup");
@@ -494,7 +494,7 @@ pub(super) mod tests {
 
     /// Fails if the beginning of a failed attempt stays in the file, or in its checksums.
     #[test]
-    fn a_file_can_begin_again() {
+    fn restarted_backup_discards_the_failed_attempt() {
         let folder = tempfile::tempdir().expect("a folder");
         let (first, second) = (folder.path().join("first"), folder.path().join("second"));
         write(&first, "chat").expect("written");
@@ -514,7 +514,7 @@ pub(super) mod tests {
 
     /// Fails if a backup replaces a file, or leaves parts behind.
     #[test]
-    fn an_existing_file_stays_and_an_unfinished_one_goes() {
+    fn backup_overwrites_no_file_and_removes_partial_output() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("backup");
         drop(Writer::create(&path).expect("created"));

@@ -112,7 +112,7 @@ mod tests {
 
     /// Fails if the clock alone decides, although an operator has chosen a higher first slot.
     #[test]
-    fn a_cluster_that_began_above_the_bound_is_exceeded() {
+    fn suggested_slot_exceeds_a_manually_raised_first_slot() {
         let yesterday_ms = NOW_MS - DAY_MS;
         let just_below_todays_bound = slots_in(NOW_MS - EARLIEST_MS) - 1;
         for end in [just_below_todays_bound, 1 << 52] {

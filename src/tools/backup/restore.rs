@@ -257,7 +257,7 @@ mod tests {
 
     /// Fails if one of these is accepted, or leaves anything behind.
     #[test]
-    fn what_does_not_fit_is_refused_before_anything_is_written() {
+    fn invalid_restore_is_rejected_before_any_write() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = |name: &str| folder.path().join(name);
         write(&file("chat"), "chat").expect("written");

@@ -18,7 +18,7 @@ const CALLS: usize = 40;
 const CONNECTIONS_MAX: usize = CALLS / 4;
 
 pub(super) fn tests() -> Vec<Trial> {
-    vec![test("api::no_call_opens_a_connection", no_call_opens_a_connection)]
+    vec![test("api::requests_reuse_cluster_connections", no_call_opens_a_connection)]
 }
 
 /// Fails if a route opens a connection for each call. Linux blocks the port of a closed connection

@@ -51,7 +51,7 @@ struct Hold {
 
 /// Returns the benchmark. It fails if a hold is lost, or gets another fencing token.
 pub(super) fn tests() -> Vec<Trial> {
-    vec![Trial::bench("api::many_holds::none_is_lost_with_the_leader", |is_test| {
+    vec![Trial::bench("api::many_holds::holds_survive_a_leader_failure", |is_test| {
         let setting = |name, default| std::env::var(name).map_or(Ok(default), |it| it.parse());
         let size = match is_test {
             // The time to live outlasts any wait, so the test does not depend on the machine's

@@ -16,8 +16,8 @@ const EVENT_BYTES: usize = 180_000;
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("api::memory::long_answers_take_turns", long_answers),
-        test("api::memory::unread_answers_hold_up_only_long_ones", unread_answers),
+        test("api::memory::large_responses_share_a_memory_budget", long_answers),
+        test("api::memory::unread_responses_delay_only_large_responses", unread_answers),
     ]
 }
 

@@ -27,8 +27,8 @@ pub(super) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
     let mut tests = Vec::new();
     for release in released::since("0.3.0") {
-        let name = |test| format!("api::released::the_team_of_{}_{test}", release.label());
-        tests.push(test_if(&name("goes_on"), xz, move || stores(release.version)));
+        let name = |test| format!("api::released::cluster_of_{}_{test}", release.label());
+        tests.push(test_if(&name("resumes"), xz, move || stores(release.version)));
         tests.push(test_if(&name("is_restored"), xz, move || backup(release.version)));
     }
     for release in released::since("0.6.0") {

@@ -28,7 +28,7 @@ const CALLS: [(&str, &str, &str); 9] = [
 
 pub(super) fn tests() -> Vec<Trial> {
     let trial = |release: &'static Release| {
-        let name = format!("api::a_retry_finds_its_copy_from_release_{}", release.label());
+        let name = format!("api::retry_is_deduplicated_after_upgrade_from_{}", release.label());
         test_if(&name, &[Need::Released(release)], move || find_copies(release))
     };
     released::since("0.3.0").iter().map(trial).collect()

@@ -16,10 +16,10 @@ use crate::support::{Run, TIMEOUT, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("api::streams::a_position_comes_first", first_position),
+        test("api::streams::stream_sends_its_position_before_any_event", first_position),
         test("api::streams::a_position_among_kept_events_skips_nothing", kept_events),
-        test("api::streams::only_readers_that_make_progress_keep_them", progress),
-        test("api::streams::their_limit_is_a_setting", limit),
+        test("api::streams::stalled_readers_are_dropped_and_slow_ones_are_not", progress),
+        test("api::streams::stream_limit_is_configurable", limit),
     ]
 }
 

@@ -26,11 +26,11 @@ use crate::support::{
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("backups::from_stores_by_the_manual", manual),
-        test("backups::from_stores_of_any_majority", majorities),
-        test("backups::from_stores_of_locks_no_token_returns", tokens),
-        test("backups::from_stores_an_emptied_one_is_refused", emptied),
-        test_if("backups::from_stores_of_releases", &[Need::Program("xz")], releases),
+        test("backups::from_stores_works_as_documented", manual),
+        test("backups::from_stores_of_any_majority_has_all_writes", majorities),
+        test("backups::from_stores_never_reuses_fencing_tokens", tokens),
+        test("backups::from_stores_rejects_an_emptied_store", emptied),
+        test_if("backups::from_stores_reads_older_releases", &[Need::Program("xz")], releases),
     ]
 }
 

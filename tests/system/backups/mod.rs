@@ -35,12 +35,15 @@ pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
         test("backups::an_unreadable_snapshot_frees_no_lock", unreadable::at_the_start),
         test("backups::an_unreadable_transfer_stops_the_node", unreadable::after_a_transfer),
-        test("backups::all_that_was_acknowledged_is_in_the_new_cluster", chat),
-        test("backups::tokens_of_locks_do_not_return", tokens),
+        test("backups::restore_has_all_acknowledged_writes", chat),
+        test("backups::restore_never_reuses_fencing_tokens", tokens),
         test("backups::pipes_work_in_place_of_files", pipes::write_check_and_restore),
         test("backups::an_emptied_volume_of_a_restored_cluster_is_replaced", emptied),
         test("backups::a_new_cluster_removes_no_backup_of_the_lost_one", rotation::founded_again),
-        test("backups::an_io_error_is_no_damage", read_only::an_io_error_is_no_damage),
+        test(
+            "backups::io_error_is_not_reported_as_corruption",
+            read_only::an_io_error_is_no_damage,
+        ),
         test_if(
             "backups::readers_neither_write_nor_sync_a_store",
             &[Need::Program("strace")],

@@ -16,7 +16,7 @@ use crate::support::{Run, TIMEOUT, TestCluster, indelible, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("cli::advice::the_commands_of_a_lost_or_damaged_store_help", lost),
+        test("cli::advice::commands_suggested_for_a_lost_or_corrupted_store_work", lost),
         test("cli::advice::the_commands_that_compare_and_print_stores_work", compared),
     ]
 }

@@ -12,11 +12,11 @@ use crate::support::{Output, Run, data, entries, indelible};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        Trial::test("cli::environment::booleans_are_what_people_write", booleans),
+        Trial::test("cli::environment::common_boolean_spellings_are_accepted", booleans),
         Trial::test("cli::environment::an_empty_variable_is_not_set", empty),
-        Trial::test("cli::environment::a_flag_wins_over_all_that_says_the_same", flags_win),
+        Trial::test("cli::environment::flags_override_equivalent_variables", flags_win),
         Trial::test("cli::environment::a_variable_that_is_wrong_is_named", named),
-        Trial::test("cli::environment::a_home_is_expanded_where_no_shell_does", home),
+        Trial::test("cli::environment::tilde_is_expanded_without_a_shell", home),
         Trial::test("cli::environment::output_that_nobody_reads_ends_quietly", unread),
     ]
 }

@@ -8,7 +8,7 @@ use crate::support::exit::USAGE;
 use crate::support::{Run, TestCluster, final_checks, options, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![test("cli::extremes::no_number_in_a_flag_stops_a_node", flags)]
+    vec![test("cli::extremes::extreme_flag_values_do_not_crash_a_node", flags)]
 }
 
 /// Each flag with the lowest value that it accepts.

@@ -19,10 +19,10 @@ use crate::support::{Child, PROGRAM, Run, command, data, http, indelible, test, 
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("cli::local_command::a_cluster_in_a_folder", cluster),
+        test("cli::local_command::local_runs_a_cluster_in_a_directory", cluster),
         test("cli::local_command::one_command_serves_the_page_and_the_api", one_command),
         test("cli::local_command::mistakes_get_a_remedy", mistakes),
-        test("cli::local_command::it_stays_while_a_restarted_member_runs", restarted),
+        test("cli::local_command::local_runs_until_its_last_member_exits", restarted),
         test("cli::local_command::sighup_reloads_the_secrets", hangup),
     ]
 }

@@ -14,8 +14,8 @@ use crate::support::{Output, Run, data, http, indelible, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("cli::slips::a_folder_stands_for_its_cluster", cluster_folder),
-        test("cli::slips::a_file_stands_for_its_case", case_file),
+        test("cli::slips::directory_is_accepted_as_a_cluster_argument", cluster_folder),
+        test("cli::slips::master_and_grade_accept_a_case_file", case_file),
     ]
 }
 

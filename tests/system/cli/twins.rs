@@ -20,9 +20,9 @@ pub(super) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.4.0"))];
     vec![
         test("cli::twins::commands_never_mix_clusters", stale_addresses),
-        test("cli::twins::a_final_order_needs_an_undisputed_cluster", final_orders),
-        test("cli::twins::a_gateway_yields_to_a_majority", yielding_gateway),
-        test("cli::twins::an_emptied_member_is_no_other_cluster", emptied_member),
+        test("cli::twins::irreversible_commands_need_an_unambiguous_cluster", final_orders),
+        test("cli::twins::gateway_switches_to_the_cluster_of_the_majority", yielding_gateway),
+        test("cli::twins::emptied_member_is_not_reported_as_foreign", emptied_member),
         test("cli::twins::only_the_expected_cluster_is_used", expected_id),
         test("cli::twins::a_client_keeps_to_its_first_cluster", running_client),
         test_if("cli::twins::releases_work_without_an_id", &release, without_id),

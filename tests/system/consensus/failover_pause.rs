@@ -18,7 +18,7 @@ const CLIENTS: usize = 8;
 const TOLERANCE: Duration = Duration::from_millis(100);
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let name = "consensus::failover_pause::a_silent_leader_is_left_as_soon_with_tls";
+    let name = "consensus::failover_pause::failover_is_as_fast_with_tls";
     vec![scale::benchmark(name, || block_on(compare()))]
 }
 

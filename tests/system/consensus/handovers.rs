@@ -13,10 +13,9 @@ use crate::support::{Run, TIMEOUT, TestCluster, block_on, exit, final_checks, sc
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        scale::benchmark(
-            "consensus::handovers::one_node_after_the_other_and_clients_go_on",
-            || block_on(in_turn()),
-        ),
+        scale::benchmark("consensus::handovers::clients_continue_during_a_rolling_restart", || {
+            block_on(in_turn())
+        }),
         test("consensus::handovers::a_leader_hands_over_by_command", by_command),
     ]
 }

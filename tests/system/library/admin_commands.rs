@@ -27,7 +27,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             "library::admin_commands::a_start_with_the_default_service_records_nothing",
             mistaken_start,
         ),
-        test("library::admin_commands::the_program_is_a_witness_of_any_service", witness),
+        test("library::admin_commands::binary_can_be_a_witness_for_any_service", witness),
         test("library::admin_commands::a_service_without_a_name_is_not_joined", nameless),
         test("library::admin_commands::verify_compares_the_states", async || {
             timeout(2 * TIMEOUT, compare_states()).await?

@@ -43,7 +43,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("library::kv::a_lost_store_is_noticed_and_replaced", async || {
             timeout(3 * TIMEOUT, lose_a_store()).await?
         }),
-        test("library::kv::two_empty_folders_begin_no_second_history", async || {
+        test("library::kv::two_emptied_stores_do_not_form_a_new_cluster", async || {
             timeout(3 * TIMEOUT, lose_two_stores()).await?
         }),
     ]

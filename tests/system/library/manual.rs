@@ -25,7 +25,7 @@ use crate::support::{Run, TIMEOUT, TestCluster, data, entries, exit, options, te
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        Trial::test("library::manual::the_code_of_the_page_is_compiled", page_is_compiled),
+        Trial::test("library::manual::documented_rust_code_is_compiled", page_is_compiled),
         limited("a_dropped_member_frees_its_store", dropped_member),
         limited("a_joined_member_starts_like_any_other", joined_member),
         limited("an_installed_certificate_protects_the_member", installed_certificate),

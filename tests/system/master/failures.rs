@@ -21,7 +21,10 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("master::failures::scripted_faults_are_silent", scripted_faults),
         Trial::test("master::failures::a_server_killed_from_outside_is_reported", killed_server),
-        Trial::test("master::failures::a_time_bomb_excuses_no_other_exit", bomb_and_other_exit),
+        Trial::test(
+            "master::failures::unrelated_exit_is_reported_despite_a_time_bomb",
+            bomb_and_other_exit,
+        ),
         Trial::test("master::failures::a_failed_restart_is_reported_with_its_cause", no_store),
         Trial::test("master::failures::a_dead_client_is_reported_at_the_end", killed_client),
         Trial::test("master::failures::a_rejected_message_is_reported", rejected),

@@ -12,7 +12,7 @@ use crate::support::{PROGRAM, Run, TIMEOUT, command, data, indelible, test, unti
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        Trial::test("master::grade::a_case_leaves_no_process_and_others_live_on", leftovers),
+        Trial::test("master::grade::cleanup_kills_only_the_processes_of_the_case", leftovers),
         Trial::test("master::grade::a_case_that_kills_its_group_is_graded", kills_its_group),
         test("master::grade::a_case_ends_when_grade_is_terminated", terminated),
         test("master::grade::ctrl_c_reaches_a_case_as_sigint", interrupted),

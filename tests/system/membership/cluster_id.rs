@@ -13,16 +13,16 @@ use crate::support::{PROGRAM, TestCluster, only, options, released, test, test_i
 pub(crate) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.4.0"))];
     vec![
-        test("membership::cluster_id::an_id_outlasts_all_stores", outlasts_all_stores),
-        test("membership::cluster_id::a_stale_address_harms_neither_twin", async || {
+        test("membership::cluster_id::id_survives_replacing_all_stores", outlasts_all_stores),
+        test("membership::cluster_id::stale_address_harms_neither_cluster", async || {
             stale_address(Path::new(*PROGRAM)).await
         }),
         test_if(
-            "membership::cluster_id::a_twin_of_release_0_4_does_no_harm",
+            "membership::cluster_id::same_name_cluster_of_0_4_does_no_harm",
             &release,
             async || stale_address(Path::new(released::release("0.4.0").program)).await,
         ),
-        test("membership::cluster_id::a_twin_is_founded_beside_a_stale_address", founded_twin),
+        test("membership::cluster_id::new_cluster_starts_despite_a_stale_address", founded_twin),
         test_if("membership::cluster_id::an_upgrade_settles_an_id", &release, upgrade),
     ]
 }

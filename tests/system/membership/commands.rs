@@ -18,9 +18,9 @@ use crate::support::{Run, TIMEOUT, TestCluster, isolation, test, until};
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("membership::commands::a_leader_is_removed_by_command", remove_leader),
-        test("membership::commands::a_node_joins_by_command_and_goes_on", join),
+        test("membership::commands::node_joins_and_resumes_after_a_kill", join),
         test("membership::commands::a_starting_member_is_waited_for", starting_member),
-        test("membership::commands::what_cannot_be_removed_stays", refusals),
+        test("membership::commands::rejected_removal_changes_no_members", refusals),
     ]
 }
 

@@ -13,8 +13,8 @@ use crate::support::{Run, TestCluster, isolation, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("membership::given_id::empty_stores_found_nothing", empty_stores),
-        test("membership::given_id::the_cluster_file_holds_it_on_request", in_file),
+        test("membership::given_id::empty_stores_do_not_form_a_cluster", empty_stores),
+        test("membership::given_id::id_is_written_to_the_cluster_file_on_request", in_file),
         test("membership::given_id::an_emptied_founder_of_a_grown_cluster_stops", grown),
     ]
 }

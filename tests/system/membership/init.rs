@@ -16,14 +16,14 @@ use crate::support::{
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("membership::init::two_emptied_volumes_begin_no_second_history", two_emptied),
+        test("membership::init::two_emptied_volumes_do_not_form_a_new_cluster", two_emptied),
         test(
             "membership::init::an_emptied_volume_is_replaced_by_a_repeatable_command",
             one_emptied,
         ),
         test("membership::init::only_founding_members_get_a_store", refused),
         test_if(
-            "membership::init::beside_release_0_2",
+            "membership::init::init_works_with_0_2_members",
             &[Need::Released(released::release("0.2.0"))],
             beside_release,
         ),

@@ -19,7 +19,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("membership::joins::bad_flags_change_nothing", bad_flags),
         test("membership::joins::an_unreachable_address_changes_nothing", unreachable),
         test("membership::joins::a_proxy_works_and_its_loss_is_reported", proxy),
-        test("membership::joins::certificates_are_tried_first", certificates),
+        test("membership::joins::certificates_are_checked_before_joining", certificates),
     ]
 }
 

@@ -20,8 +20,8 @@ use crate::support::{Child, Run, TIMEOUT, TestCluster, isolation, options, test,
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("membership::long_lived_clients::idle_clients_and_new_sessions_find_them", chat),
-        test("membership::long_lived_clients::a_supervisor_finds_them_with_an_old_file", polls),
+        test("membership::long_lived_clients::idle_and_new_clients_find_new_members", chat),
+        test("membership::long_lived_clients::poll_supervisor_finds_new_members", polls),
     ]
 }
 

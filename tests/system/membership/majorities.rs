@@ -19,7 +19,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("membership::majorities::two_dead_members_of_five_are_removed", two_dead),
         test("membership::majorities::outdated_stores_stop_at_the_first_contact", fork),
         test("membership::majorities::a_stale_clone_stops_alone", stale_clone),
-        test("membership::majorities::two_old_images_stop_without_blame", old_images),
+        test("membership::majorities::two_old_copies_exit_without_advising_replace", old_images),
     ]
 }
 

@@ -17,13 +17,16 @@ use crate::support::{Run, TIMEOUT, TestCluster, isolation, test, until};
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("membership::replace_lost::an_emptied_member_returns_within_one_start", returns),
-        test("membership::replace_lost::kills_are_harmless", kills),
+        test("membership::replace_lost::replacement_survives_kills", kills),
         test("membership::replace_lost::a_lost_majority_waits", lost_majority),
-        test("membership::replace_lost::after_reconfigurations", reconfigured),
-        test("membership::replace_lost::other_stores_stay", other_stores),
+        test("membership::replace_lost::replacement_works_after_membership_changes", reconfigured),
+        test(
+            "membership::replace_lost::running_and_formatted_stores_are_not_replaced",
+            other_stores,
+        ),
         test("membership::replace_lost::unusable_stores_are_set_aside", set_aside),
         test("membership::replace_lost::a_stray_process_replaces_nothing", stray),
-        test("membership::replace_lost::a_stale_address_replaces_nothing_in_a_twin", twin),
+        test("membership::replace_lost::stale_address_replaces_no_foreign_store", twin),
         test("membership::replace_lost::a_wrong_cluster_id_replaces_nothing", wrong_id),
     ]
 }

@@ -21,13 +21,13 @@ use crate::support::{Child, Run, TIMEOUT, TestCluster, block_on, isolation, scal
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("membership::under_load::three_become_five_and_one", || {
+        test("membership::under_load::cluster_resizes_from_three_to_five_to_one", || {
             under_load(3, 2, three_five_one)
         }),
-        test("membership::under_load::one_that_was_away_finds_the_others", || {
+        test("membership::under_load::returning_member_finds_the_new_members", || {
             under_load(3, 2, away)
         }),
-        test("membership::under_load::one_becomes_five_and_one_again", async || {
+        test("membership::under_load::cluster_resizes_from_one_to_five_to_one", async || {
             for _ in 0..scale::growths().div_ceil(GROWTHS) {
                 under_load(1, 4 * GROWTHS, again_and_again).await?;
             }

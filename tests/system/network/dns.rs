@@ -29,7 +29,7 @@ const NEEDS: &[Need] = &[
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("names", role)];
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let name = "network::dns::processes_end_while_name_servers_are_away_and_own_names_work";
+    let name = "network::dns::nodes_handle_dns_outages_and_their_own_host_names";
     vec![test_if(name, NEEDS, async || {
         let mut unshare = command("unshare", "--net --mount --");
         unshare.arg(std::env::current_exe()?).args(["--role", "names"]).run()?.success().map(drop)

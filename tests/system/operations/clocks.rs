@@ -22,7 +22,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test_if("operations::clocks::one_wrong_clock_is_named_and_ignored", gcc, one_wrong),
         test_if("operations::clocks::an_admin_or_a_restore_sets_log_time_back", gcc, set_back),
         test_if("operations::clocks::a_bad_time_server_deletes_nothing", gcc, bad_time_server),
-        test_if("operations::clocks::cuts_wait_after_an_outage_and_a_restore", gcc, outage),
+        test_if("operations::clocks::truncation_pauses_after_an_outage_or_restore", gcc, outage),
         test_if("operations::clocks::a_restore_keeps_the_times_of_the_members", gcc, times),
     ]
 }

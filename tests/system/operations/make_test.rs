@@ -13,9 +13,9 @@ use crate::support::{Output, Run, command, data};
 pub(super) fn tests() -> Vec<Trial> {
     let make = &[Need::Program("make")];
     vec![
-        need::test("operations::make_test::a_good_run_ends_with_its_sums", make, good),
+        need::test("operations::make_test::passing_run_prints_its_totals", make, good),
         need::test("operations::make_test::the_quick_tier_needs_no_release_build", make, quick),
-        need::test("operations::make_test::each_failure_has_its_command", make, failures),
+        need::test("operations::make_test::each_failure_prints_a_rerun_command", make, failures),
         need::test("operations::make_test::a_failure_without_a_summary_counts", make, no_summary),
     ]
 }

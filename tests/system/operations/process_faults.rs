@@ -27,11 +27,11 @@ use crate::support::{
 pub(crate) fn tests() -> Vec<Trial> {
     let script = &[Need::Program("script")];
     vec![
-        test("operations::process_faults::more_clients_than_descriptors_end_no_node", crowd),
-        test("operations::process_faults::a_standard_error_that_takes_no_line_stops_no_node", deaf),
-        test("operations::process_faults::callers_that_look_at_the_port_are_worth_no_line", probes),
-        test("operations::process_faults::rotated_logs_go_on", rotation),
-        test("operations::process_faults::files_of_somebody_else_stay_as_they_are", foreign),
+        test("operations::process_faults::node_survives_fd_exhaustion", crowd),
+        test("operations::process_faults::node_survives_blocked_or_full_stderr", deaf),
+        test("operations::process_faults::port_probes_are_not_logged", probes),
+        test("operations::process_faults::logging_continues_after_rotation", rotation),
+        test("operations::process_faults::foreign_files_are_not_modified", foreign),
         test_if("operations::process_faults::a_node_ends_with_its_terminal", script, terminal),
     ]
 }

@@ -19,7 +19,7 @@ use crate::support::{TIMEOUT, TestCluster, options, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("releases::callers_of_0_3::a_retry_finds_its_copy", retries),
+        test("releases::callers_of_0_3::retry_is_deduplicated_after_an_upgrade", retries),
         test("releases::callers_of_0_3::a_backup_asks_for_an_upgrade_after_a_cut", backup),
     ]
 }

@@ -27,9 +27,13 @@ pub(super) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
     vec![
         test_if("releases::formats::a_refused_line_stays_refused", xz, stand_in),
-        test_if("releases::formats::a_backup_with_a_stand_in_is_restored", xz, stand_in_backup),
-        test_if("releases::formats::a_store_with_an_age_limit_is_whole", xz, aged),
-        test_if("releases::formats::a_backup_with_an_age_limit_is_whole", xz, aged_backup),
+        test_if(
+            "releases::formats::backup_with_a_rejected_command_is_restored",
+            xz,
+            stand_in_backup,
+        ),
+        test_if("releases::formats::store_with_an_age_limit_loses_no_history", xz, aged),
+        test_if("releases::formats::backup_with_an_age_limit_loses_no_history", xz, aged_backup),
         test_if("releases::formats::a_spilled_log_is_replayed", xz, spilled),
         test_if("releases::formats::a_large_backup_is_restored", xz, large_backup),
     ]

@@ -39,21 +39,21 @@ pub(crate) fn tests() -> Vec<Trial> {
     let reader = &[Need::Program("xz"), Need::Root];
     let network = &[Need::Program("xz"), Need::Program("nsenter"), Need::Root, Need::Network];
     let mut tests = vec![
-        test_if("releases::stores::a_killed_room_goes_on", xz, || room(WITH_TAILS)),
+        test_if("releases::stores::killed_chat_cluster_resumes", xz, || room(WITH_TAILS)),
         Trial::test("releases::stores::all_flags_exist", flags),
     ];
     for release in released::all() {
         let version = release.version;
         let name = |test| format!("releases::stores::of_{}::{test}", release.label());
         tests.extend([
-            test_if(&name("a_room_goes_on"), xz, move || room(version)),
-            test_if(&name("locks_go_on"), xz, move || locks(version)),
-            test_if(&name("polls_go_on"), xz, move || polls(version)),
-            test_if(&name("looking_changes_nothing"), reader, move || read_only(version)),
+            test_if(&name("chat_cluster_resumes"), xz, move || room(version)),
+            test_if(&name("lock_cluster_resumes"), xz, move || locks(version)),
+            test_if(&name("poll_cluster_resumes"), xz, move || polls(version)),
+            test_if(&name("reading_modifies_no_file"), reader, move || read_only(version)),
         ]);
         if release.protocol >= CHANGING {
             tests.extend([
-                test_if(&name("a_reconfigured_room_goes_on"), network, move || {
+                test_if(&name("reconfigured_cluster_resumes"), network, move || {
                     reconfigured(version)
                 }),
                 test_if(&name("a_backup_is_restored"), xz, move || backup(version)),

@@ -14,7 +14,7 @@ use crate::support::{Run, TestCluster, exit, test};
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("services::lock_json::a_warning_has_the_format_of_its_stream", warnings),
-        test("services::lock_json::a_failure_beside_a_command_is_a_result", failures),
+        test("services::lock_json::failures_around_a_command_are_reported_as_json", failures),
         test("services::lock_json::notes_have_the_format_of_the_log", notes),
     ]
 }

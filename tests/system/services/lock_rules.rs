@@ -23,9 +23,11 @@ use crate::support::{self, Child, PROGRAM, Run, TestCluster, test, test_if, unti
 pub(crate) fn tests() -> Vec<Trial> {
     let tools = [Need::Program("script"), Need::Program("flock")];
     vec![
-        test_if("services::lock_rules::each_stop_of_each_job", &tools, async || table(&WAYS).await),
+        test_if("services::lock_rules::each_kind_of_job_stops_as_documented", &tools, async || {
+            table(&WAYS).await
+        }),
         test_if(
-            "services::lock_rules::each_job_of_process_1",
+            "services::lock_rules::jobs_stop_as_documented_when_lock_is_pid_1",
             &[Need::Root, Need::Container],
             async || table(&[Way::Process1]).await,
         ),
@@ -36,13 +38,16 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("services::lock_rules::only_an_adopted_process_is_a_daemon", daemons),
         test_if(
-            "services::lock_rules::a_stop_of_the_unit_is_one_signal_inside_and_outside",
+            "services::lock_rules::stopping_the_unit_signals_each_process_once",
             &[Need::Root, Need::ControlGroups],
             units,
         ),
-        test("services::lock_rules::a_hangup_is_a_stop_if_the_command_ends_of_it", hangups),
-        test("services::lock_rules::a_trap_may_be_faster_than_the_keeper", fast_trap),
-        test("services::lock_rules::a_missed_worker_goes_on_with_the_job", later_steps),
+        test("services::lock_rules::sighup_stops_the_job_only_if_the_command_exits", hangups),
+        test("services::lock_rules::service_started_by_a_fast_trap_survives", fast_trap),
+        test(
+            "services::lock_rules::lock_covers_the_next_step_of_an_unsignaled_worker",
+            later_steps,
+        ),
         test("services::lock_rules::lock_dies_of_sigint_alone", interrupts),
         test("services::lock_rules::a_late_grant_runs_its_command", late_grant),
         test_if("services::lock_rules::file_capabilities_do_no_harm", &[Need::Root], capabilities),

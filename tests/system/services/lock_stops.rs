@@ -20,8 +20,8 @@ use crate::support::{self, Run, TestCluster, scale, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("services::lock_stops::a_stop_is_one_signal_and_the_lock_outlasts_it", stops),
-        test("services::lock_stops::only_a_person_gives_up", giving_up),
+        test("services::lock_stops::job_gets_one_signal_and_holds_the_lock_until_exit", stops),
+        test("services::lock_stops::only_a_second_signal_from_a_user_kills_the_job", giving_up),
     ]
 }
 

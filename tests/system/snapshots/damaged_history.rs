@@ -18,7 +18,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("snapshots::damaged_history::one_intact_copy_is_enough", patterns),
         test("snapshots::damaged_history::a_member_that_heals_advises_no_replacement", heals),
-        test("snapshots::damaged_history::the_scrubber_finds_what_nobody_reads", scrubber),
+        test("snapshots::damaged_history::scrub_finds_corruption_in_unread_files", scrubber),
         test("snapshots::damaged_history::without_a_copy_only_those_slots_fail", lost),
         test_if("snapshots::damaged_history::a_repaired_store_opens_with_0_5_0", &release, start),
     ]

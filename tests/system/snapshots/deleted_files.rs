@@ -16,7 +16,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("snapshots::deleted_files::a_backup_saves_a_stalled_cluster", stalled),
         test("snapshots::deleted_files::readers_skip_only_what_all_have_lost", unequal_holes),
-        test("snapshots::deleted_files::a_long_hole_of_one_is_not_skipped", long_hole),
+        test("snapshots::deleted_files::large_gap_on_one_member_is_not_skipped", long_hole),
         test("snapshots::deleted_files::the_scrub_replaces_snapshots", snapshots),
     ]
 }

@@ -14,7 +14,7 @@ use crate::support::{Run, TestCluster, indelible, test_if, until};
 pub(crate) fn tests() -> Vec<Trial> {
     let root = &[Need::Root];
     vec![
-        test_if("storage::almost_full::lines_need_a_majority_with_space", root, majority),
+        test_if("storage::almost_full::messages_need_a_majority_with_free_space", root, majority),
         test_if("storage::almost_full::a_deleted_ballast_returns_when_it_fits", root, ballast),
         test_if("storage::almost_full::a_small_volume_names_the_space_needed", root, small_volume),
     ]

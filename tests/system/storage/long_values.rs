@@ -10,8 +10,12 @@ use crate::support::{Run, TestCluster, command, data, indelible, test, test_if};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("storage::long_values::pass_sled_by_and_survive_a_kill", pass_sled_by),
-        test_if("storage::long_values::a_stored_long_ring_opens", &[Need::Program("xz")], fixture),
+        test("storage::long_values::large_values_bypass_sled_and_survive_a_kill", pass_sled_by),
+        test_if(
+            "storage::long_values::stored_tail_file_with_a_grown_ring_opens",
+            &[Need::Program("xz")],
+            fixture,
+        ),
     ]
 }
 

@@ -24,7 +24,7 @@ const QUICK: &[&str] = &[
     "master::cases::majority_lost_and_found",
     "master::cases::text_in_utf8",
     // The services and the HTTP API.
-    "api::lines_keys_and_polls",
+    "api::messages_idempotency_keys_and_polls_work",
     "api::topics::events_come_back_as_sent_and_in_order",
     "services::chat::a_batch_outlives_its_leader",
     "services::locks::one_of_twenty_gets_one_lock_and_each_its_own",
@@ -32,10 +32,10 @@ const QUICK: &[&str] = &[
     // TLS, which most other tests also use.
     "services::all::certificates_name_the_cluster_and_guard_hidden_lines",
     // Membership changes.
-    "membership::commands::a_node_joins_by_command_and_goes_on",
+    "membership::commands::node_joins_and_resumes_after_a_kill",
     // Backup and restore.
     "backups::pipes_work_in_place_of_files",
-    "backups::tokens_of_locks_do_not_return",
+    "backups::restore_never_reuses_fencing_tokens",
     // The simulator.
     "consensus::seeds::simulated_clusters_pass",
     "consensus::seeds::simulated_logs_pass",

@@ -29,7 +29,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::live::key_events_stay_visible_and_lead_to_their_steps", needs, key_events),
         test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
-        test("web::live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
+        test("web::live::live_run_is_served_and_its_traces_replay", plays_traces),
     ]
 }
 

@@ -29,12 +29,12 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         need::test("web::replay::every_scene_plays_in_a_browser", &[Need::Browser], plays),
         need::test("web::replay::the_book_is_accessible_and_hides_coming_steps", NEEDS, predicts),
-        need::test("web::replay::a_broken_rule_stands_beside_the_correct_run", NEEDS, broken_rules),
+        need::test("web::replay::broken_rule_is_shown_beside_the_correct_run", NEEDS, broken_rules),
         need::test("web::replay::a_step_does_not_undo_a_navigation", NEEDS, navigation),
         need::test("web::replay::a_master_script_explains_its_time_bomb", NEEDS, time_bomb),
         need::test("web::replay::nine_nodes_fit_a_laptop", &[Need::Browser], nine_nodes),
         Trial::test("web::replay::a_run_of_the_simulator_is_a_small_page", plays_a_run),
-        Trial::test("web::replay::a_terminal_gets_no_page", || {
+        Trial::test("web::replay::html_is_not_written_to_a_terminal", || {
             let command = format!("{PROGRAM} replay");
             let mut terminal = rexpect::spawn(&command, Some(u64::try_from(TIMEOUT.as_millis())?))?;
             terminal.exp_string("indelible replay > book.html")?;

@@ -38,7 +38,7 @@ fn numbers(line: &str) -> Vec<u64> {
 
 /// Fails if a constant or a number changes alone, if a number has no constant, or if a row is gone.
 #[test]
-fn the_numbers_are_those_of_the_constants() {
+fn documented_limits_match_the_constants() {
     let rows = read(&in_root("tests/tidy/manual/limits.toml"));
     let mut rows: BTreeMap<String, Vec<String>> =
         toml::from_str(&rows).expect("a list for each row");

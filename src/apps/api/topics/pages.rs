@@ -231,7 +231,7 @@ impl Deletion {
 mod tests {
     /// Fails if a text that needs an escape is only put in quotes.
     #[test]
-    fn a_text_stays_text() {
+    fn text_events_are_escaped_as_json_strings() {
         for byte in 0..=u8::MAX {
             let text = [b'a', byte, b'n'];
             let expected = serde_json::json!(String::from_utf8_lossy(&text)).to_string();

@@ -145,7 +145,7 @@ fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
 /// A node crashes while it writes a vote. Fails if the page misses the decided mark that was
 /// already on disk.
 #[test]
-fn a_vote_in_progress_hides_no_decided_mark() {
+fn pending_vote_does_not_hide_the_durable_decided_mark() {
     let mut nodes = TestRecorder::new();
     for line in [&*vote(0, 0), r#"{"synced":1}"#, r#"{"recorded":[1,{"decided":1}]}"#] {
         nodes.feed(10_000, 1, line);
@@ -208,7 +208,7 @@ fn an_empty_answer_names_no_slot() {
 /// Fails if a sentence invents a value that a trace lacks, or if a kind is misspelled in the table
 /// of sentences.
 #[test]
-fn a_sentence_has_only_the_values_of_the_trace() {
+fn narration_uses_only_values_from_the_trace() {
     let cases = [
         ("CanvassAnswer", "answers the pre-vote request from node 1."),
         ("Promise", "promises ballot ? to node 1, and will reject all lower ballots."),

@@ -304,7 +304,7 @@ mod tests {
     /// Fails if parallel guesses are not serialised, if a guesser's queue blocks another address,
     /// or if the correct code is refused from the guesser's address.
     #[tokio::test]
-    async fn guesses_are_slow_and_lock_nobody_out() {
+    async fn join_code_guesses_are_throttled_without_a_lockout() {
         let penalty = Duration::from_millis(4);
         let (throttle, start, turns) = (Throttle::new(penalty), Instant::now(), Cell::new(0));
         let check = async |address, is_right| {

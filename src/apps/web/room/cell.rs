@@ -59,7 +59,7 @@ mod tests {
 
     /// Fails if a spreadsheet can compute or convert a user's text, or if ordinary text changes.
     #[test]
-    fn text_stays_text() {
+    fn exported_text_is_not_interpreted_by_spreadsheets() {
         let formulas = ["=1+1", "+49 30", "-A1", "@SUM(1)", " =1", "＝1", "'a"];
         let numbers = ["1/2", "007", "1e5", "¥5", "１２", "True", " FALSE", "wahr", "#DIV/0!"];
         let dates = ["March 3", "3-Mar", "SEPT2", "Mon, May 4th 2026", "3. März", "3月4日"];

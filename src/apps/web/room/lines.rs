@@ -237,7 +237,7 @@ mod tests {
 
     /// Fails if the cache counts slots instead of lines, or serves a hidden line.
     #[test]
-    fn lines_count_and_a_hidden_one_leaves_the_cache() {
+    fn cache_counts_messages_and_drops_hidden_ones() {
         let mut newest = Newest::default();
         newest.add(span(0, 9000, [1, 4000]), 4);
         assert_eq!((newest.begin(usize::MAX), newest.begin(1)), (0, 2));

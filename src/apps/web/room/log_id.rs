@@ -105,7 +105,7 @@ mod tests {
     /// Fails if a page starts afresh because all stores were replaced while it was closed, or if a
     /// twin with an equal store passes for its log.
     #[test]
-    fn the_id_of_the_cluster_decides() {
+    fn cluster_id_takes_precedence_over_store_ids() {
         let cluster = Cluster::from_addresses("a", &["a:1".to_owned()]).expect("a cluster");
         let mut log = LogId { id: Some(ClusterId(1)), ..LogId::new(&cluster) };
         log.learn_stores(&stores(&[1]), 1);

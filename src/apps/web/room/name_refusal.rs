@@ -53,7 +53,7 @@ mod tests {
 
     /// Fails if a student is told to have a classmate's name freed, or that she is blocked.
     #[test]
-    fn a_look_alike_is_named() {
+    fn name_rejection_reports_the_look_alike_name() {
         let held = [("Marnie", Holder::Browser), ("แดง", Holder::Login), ("Ian", Holder::Blocked)];
         let held = held.map(|(name, holder)| (Name::new(name), holder));
         let text = |name, refusal| text_for(&Name::new(name), refusal, &held);

@@ -124,7 +124,7 @@ mod tests {
     /// Fails if the count stops at the limit of the poll service, counts a name twice, omits
     /// readers, or claims to be complete while another gateway may have more people.
     #[test]
-    fn everybody_counts() {
+    fn online_count_includes_each_user_once() {
         let names = |range: std::ops::Range<usize>| range.map(|number| format!("s{number}"));
         let tabs = names(0..300).map(User::Named).chain([User::Reader([1; 32])]);
         let mut users = Users { tabs: tabs.map(|user| (user, 2)).collect(), joined: None };

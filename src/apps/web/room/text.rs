@@ -94,7 +94,7 @@ mod tests {
 
     /// Fails if a line can forge another one in a plain copy of a chat cluster's log.
     #[test]
-    fn pages_say_lines_and_names_only() {
+    fn user_text_cannot_forge_another_message() {
         for name in ["", "a:b", "a\nb", &"x".repeat(33)] {
             assert!(check_name(name).is_err(), "{name:?}");
         }

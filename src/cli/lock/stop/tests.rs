@@ -48,7 +48,7 @@ fn ending_of_last(stop: &Stop, sent: &Sent, running: &[Process]) -> Option<Endin
 
 /// Fails if work that the signal has missed gets no SIGTERM, or if other work gets a second signal.
 #[test]
-fn work_gets_sigterm_unless_the_stop_is_ending_it() {
+fn workers_get_sigterm_only_if_the_stop_signal_missed_them() {
     let (term, hup) = (Signal::TERM, Signal::HUP);
     let mut other_group = worker();
     other_group.group = SUBJECT;
@@ -165,7 +165,7 @@ fn a_new_process_is_judged_by_its_state() {
 
 /// Fails if a supervisor's repeated stop kills the work, or if a person cannot give up.
 #[test]
-fn only_a_later_signal_from_a_person_gives_up() {
+fn only_a_second_signal_from_a_user_kills_the_job() {
     let cases = [
         (Signal::INT, Reach::Group, WINDOW, true),
         (Signal::TERM, Reach::Front, WINDOW, true),

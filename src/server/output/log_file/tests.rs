@@ -55,7 +55,7 @@ impl Place {
 
 /// Fails if a restart does not turn a torn log file into exactly the complete log.
 #[test]
-fn whatever_a_crash_left_ends_as_the_whole_log() {
+fn restart_completes_a_torn_log_file() {
     let torn = (0..=WHOLE.len()).map(|end| WHOLE.as_bytes()[..end].to_vec());
     let zeros = [&b"0 a\n"[..], &[0; 100_000]].concat();
     for left in torn.chain([zeros, vec![0; 200_000]]) {
@@ -92,7 +92,7 @@ fn a_file_that_contradicts_the_log_is_refused_and_stays() {
 /// Fails if an incomplete last line is cut off without a comparison, or if only its first bytes are
 /// compared.
 #[test]
-fn a_file_of_somebody_else_stays_byte_for_byte() {
+fn foreign_file_is_not_modified() {
     let others: [&[u8]; 6] = [
         b"{\"budget\": 12000, \"people\": [\"ann\", \"bob\"]}",
         b"notes",
@@ -128,7 +128,7 @@ fn a_file_that_was_rotated_is_continued() {
 
 /// Fails if new lines go into the moved file, or if the file that took its place is overwritten.
 #[test]
-fn a_running_node_goes_on_in_a_new_file_when_asked() {
+fn running_node_reopens_its_log_file_after_rotation() {
     let place = Place::holding(b"");
     let (path, old) = (place.path(), place.folder.path().join("a.log.1"));
     let mut log = LogFile::open(&path, line_of).expect("opens");
@@ -167,7 +167,7 @@ fn a_file_that_is_ahead_is_compared_as_the_node_learns() {
 }
 
 #[test]
-fn two_nodes_do_not_share_a_file_and_a_folder_is_none() {
+fn shared_file_or_directory_is_rejected_as_a_log_file() {
     let place = Place::holding(b"");
     let held = LogFile::open(&place.path(), line_of).expect("opens");
     assert!(matches!(LogFile::open(&place.path(), line_of), Err(Error::Busy(_))));

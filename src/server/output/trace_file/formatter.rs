@@ -202,7 +202,7 @@ mod tests {
     /// Fails if merging hides a slot that is skipped, applied twice or applied too early. Also
     /// fails if the merged line is written after a later event.
     #[test]
-    fn only_slots_in_turn_are_joined() {
+    fn only_consecutive_slots_are_merged() {
         use Observed::{Applied, Decided, Synced};
         let mut formatter =
             Formatter { stamped: Duration::from_secs(3600), ..Formatter::new(None) };

@@ -51,7 +51,7 @@ async fn a_caller_repeats_the_handshake_once() {
 
 /// Fails if the callee judges an introduction that may be outdated, or never refuses a stranger.
 #[tokio::test]
-async fn a_callee_ends_the_first_handshake_without_a_verdict() {
+async fn listener_rejects_a_foreign_node_only_after_a_second_handshake() {
     let (listener, peer) = port().await;
     let book = book(&peer);
     let refusal = async || {

@@ -49,7 +49,7 @@ async fn a_node_of_an_earlier_release_is_called_with_its_protocol() {
 /// Fails if a node keeps using the earlier protocol with an upgraded peer until their connection
 /// breaks, which may take months.
 #[tokio::test]
-async fn a_node_that_was_upgraded_is_called_anew() {
+async fn node_reconnects_to_an_upgraded_peer() {
     let (listener, peer) = port().await;
     let book = book(&peer);
     book.set_protocol(NodeId(1), 3);
@@ -81,7 +81,7 @@ async fn a_message_of_a_later_release_is_lost_and_the_connection_stays() {
 /// Fails if a node counts the votes of another whose cluster file lists other members, or if only
 /// one of the two explains the refusal.
 #[tokio::test]
-async fn nodes_that_count_other_members_refuse_each_other() {
+async fn nodes_with_different_member_lists_reject_each_other() {
     let (listener, peer) = port().await;
     let three: Vec<Member> = (0..3).map(|id| Member { id: NodeId(id), ..peer.clone() }).collect();
     let calling = dial(peer.clone(), identity("room", 0), Arc::new(AddressBook::new(&three)));
@@ -99,7 +99,7 @@ async fn nodes_that_count_other_members_refuse_each_other() {
 /// Fails if frames that arrive with the hello are not read until more data comes, or if the limit
 /// for a hello applies to them.
 #[tokio::test]
-async fn what_comes_with_the_hello_is_read_after_it() {
+async fn frames_that_arrive_with_the_hello_are_processed() {
     let (listener, peer) = port().await;
     let body = Bytes::from(vec![7; 100 << 10]);
     let long = Envelope {

@@ -46,7 +46,7 @@ fn recovery_responses_of_former_members_do_not_count() {
 /// Fails if a node that learns of its promotion votes without the rollback check.
 #[test]
 #[ignore = "full tier"]
-fn a_copy_from_the_time_as_a_learner_never_votes() {
+fn store_copied_before_promotion_never_votes() {
     let mut cluster = Cluster::new(3, 0);
     let new = cluster.add_learner(0, &[0, 1, 2]);
     let all = [0, 1, 2, new];

@@ -216,7 +216,7 @@ impl SlowLinkCluster {
 /// Fails if a timeout repeats a request for a chunk, or if large commands leave chunks half empty.
 #[test]
 #[ignore = "full tier"]
-fn a_transfer_takes_at_most_half_as_long_again_as_the_link_needs() {
+fn transfer_time_is_within_150_percent_of_the_link_minimum() {
     const TOTAL: usize = 4_000_000;
     for shape in [MEGABIT, MEGABYTE] {
         for (pace, bytes, protocol) in [

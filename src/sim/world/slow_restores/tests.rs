@@ -90,7 +90,7 @@ fn a_dead_receiver_is_forgotten_at_the_limit_of_the_log() {
 /// Fails if a node gives no warning when the limit makes it fetch again.
 #[test]
 #[ignore = "full tier"]
-fn a_transfer_that_the_limit_makes_useless_is_counted() {
+fn transfer_repeated_because_of_the_log_limit_is_counted() {
     let mut world = restoring(LOG_BYTES);
     assert_eq!(repeated_transfers(&world), 0);
     world.slow_restores.restore_ticks = 0;

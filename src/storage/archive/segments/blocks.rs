@@ -93,7 +93,7 @@ mod tests {
 
     /// Fails if the index grows with the history.
     #[test]
-    fn the_oldest_segment_makes_room() {
+    fn full_index_evicts_the_oldest_segment() {
         let mut index = BlockIndex::default();
         for start in (0..=SEGMENTS_MAX as u64).map(Slot) {
             index.insert(start, std::iter::once((start, 0..1)));

@@ -99,7 +99,7 @@ fn the_index_follows_appends_and_cuts() {
 
 /// Fails if a query gets an entry that retention has cut, because the store still has it.
 #[test]
-fn a_cut_entry_is_gone() {
+fn truncated_entry_is_not_returned() {
     let case = TestArchive::with_snapshot(5);
     let mut archive = Archive::on(Box::new(case.open_archive()));
     archive.set_first(Slot(6));

@@ -6,7 +6,7 @@ use super::*;
 
 /// Fails if the file that marks a drop changes its name or content, or outlives the next snapshot.
 #[test]
-fn a_drop_is_marked_until_the_next_snapshot() {
+fn dropped_state_marker_lasts_until_the_next_snapshot() {
     let case = TestArchive::with_snapshot(30);
     let mut archive = case.open_archive();
     assert!(!archive.has_dropped_snapshots().expect("read"));
@@ -30,7 +30,7 @@ fn a_drop_is_marked_until_the_next_snapshot() {
 /// Fails if the entries that an interrupted transfer has left behind a gap still fill the disk when
 /// the next snapshot arrives, or if entries go that can be recovered.
 #[test]
-fn entries_behind_a_gap_go_before_a_snapshot_arrives() {
+fn entries_after_a_gap_are_removed_before_a_snapshot_arrives() {
     for has_gap in [true, false] {
         let case = TestArchive::with_snapshot(30);
         let own = case.segments();
@@ -48,7 +48,7 @@ fn entries_behind_a_gap_go_before_a_snapshot_arrives() {
 /// or no snapshot and no mark, or a snapshot without its entries.
 #[cfg(feature = "sim")]
 #[test]
-fn no_crash_in_a_drop_leaves_a_store_that_looks_damaged() {
+fn crash_while_dropping_the_state_leaves_a_valid_store() {
     for seed in 0..300 {
         let files = crate::storage::archive::sim::SimFiles::default();
         let mut archive = files.open_archive(SEGMENT_BYTES).expect("opens");
@@ -72,7 +72,7 @@ fn no_crash_in_a_drop_leaves_a_store_that_looks_damaged() {
 /// Fails if a full disk costs entries that a snapshot needs, more entries than are asked for, or
 /// entries that a damaged or missing snapshot has left as the only trace of their slots.
 #[test]
-fn a_full_disk_costs_only_entries_that_come_again() {
+fn full_disk_discards_only_entries_that_can_be_fetched_again() {
     let case = TestArchive::with_snapshot(30);
     let own = case.segments();
     case.open_archive().append(&entries(30..80)).expect("appended");

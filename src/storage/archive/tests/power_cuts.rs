@@ -40,7 +40,7 @@ fn run_process(files: &SimFiles, durable: &mut Slot, rng: &mut Rng) -> Result<()
 /// Fails if a snapshot lacks a sync of its segments or their folder, if removed segments or
 /// entries can return between new ones, or if opening does not sync what a killed process has left.
 #[test]
-fn no_kill_or_power_cut_takes_a_snapshot_or_its_entries() {
+fn snapshots_and_their_entries_survive_kills_and_power_failures() {
     for seed in 0..count(400, 1000) {
         let rng = &mut Rng::with_seed(seed);
         let (mut files, mut durable) = (SimFiles::default(), Slot(0));

@@ -21,7 +21,7 @@ fn tear(earlier: &Path, later: &Path) {
 /// Tears the first block of each commit. Fails without the padding after each flush, and if
 /// [`CommitMode::Sled`] writes to the tail.
 #[test]
-fn a_torn_commit_in_sled_takes_no_earlier_one_along() {
+fn torn_sled_commit_preserves_earlier_commits() {
     let commits: Vec<_> = (0..24).map(|n| accepted(1, n, 50 + n as usize * 211)).collect();
     let case = TestStore::fresh();
     let mut store = case.open().expect("opens");

@@ -160,7 +160,7 @@ fn no_byte_of_the_backup_depends_on_what_is_cut() {
 /// Fails if a kept event is lost with the cut history, or if the name of a topic that a cut has
 /// ended stays.
 #[test]
-fn a_kept_event_stays_and_an_ended_topic_goes() {
+fn erasure_preserves_kept_events_and_drops_expired_topic_names() {
     let backup_with = |secret: &'static str| {
         let commands = [keep("config", key(1), "stays"), append(secret, key(2), "x")];
         backup_of(&commands, Some(3)).0

@@ -172,7 +172,7 @@ fn damaged_archives_complete_each_other() {
 
 /// Fails if a backup is made without the newest entry: no store could be restored from it.
 #[test]
-fn the_newest_entry_must_be_left() {
+fn backup_fails_without_the_newest_entry() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = Content { decided: 3..5, snapshot: Some(5), ..Content::default() };
     let store = store.write(folder.path());

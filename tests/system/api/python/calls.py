@@ -52,7 +52,7 @@ def use_up_keys(writer: Client) -> None:
         writer.append("other", 0)
 
 
-def lost_answers() -> None:
+def retries_after_lost_responses_apply_once() -> None:
     """A write without its number or key, or a retry with a new one."""
     is_answered = itertools.cycle([False, True])
     with proxied(lambda _: next(is_answered)) as lossy:
@@ -110,7 +110,7 @@ def producers() -> None:
     assert history("numbered") == [1, 2, 3, 3]
 
 
-def refusals() -> None:
+def rejections_are_not_treated_as_outages() -> None:
     """A worker or a reader that takes a refusal for an outage, or for a busy topic."""
     stranger = Client(GATEWAY, secret="wrong")
     for changes in stranger.jobs("a", group="g"), stranger.follow("a", "0"), stranger.watch("a"):
@@ -153,7 +153,7 @@ def limits() -> None:
     assert history("limited") == [1, 3]
 
 
-def following() -> None:
+def follow_reports_events_and_deletions() -> None:
     """A deletion that is not told, a rounded number, or a name that is not escaped."""
     client.append("f/a", 1)
     client.delete("f/a")
@@ -246,7 +246,7 @@ def locking() -> None:
             hold.sleep(math.inf)
 
 
-def working() -> None:
+def worker_saves_its_position_after_each_job() -> None:
     """A position that is saved without its fence or before the job, or a gap in silence."""
     for number in 1, 2, 3:
         client.append("todo", number)
@@ -275,7 +275,7 @@ def working() -> None:
         assert next(jobs).data == 7
 
 
-def short_lives() -> None:
+def short_lived_clients_need_no_producer() -> None:
     """A producer for a few writes, keys for ever, or a full table that stops a writer."""
     full = 429, '{"error": "limit", "message": "the table is full"}'
     paths: list[str] = []
@@ -351,7 +351,7 @@ def proxy_variables() -> None:
     logging.basicConfig(level=logging.WARNING, force=True)
 
 
-def mistakes() -> None:
+def usage_errors_are_not_retried() -> None:
     """A mistake that is retried as an outage, or whose error shows a secret."""
     with serving(page(503, "", [])) as url:
         down = new_client(url)
@@ -391,6 +391,22 @@ def compare_and_set() -> None:
 
 
 # The first check forks, so no other may have left threads before it.
-run(producers, lost_answers, unknown_outcomes, refusals, following, gaps, watching_pages)
-run(limits, locking, working, short_lives, foreign_answers, proxy_variables, mistakes)
+run(
+    producers,
+    retries_after_lost_responses_apply_once,
+    unknown_outcomes,
+    rejections_are_not_treated_as_outages,
+    follow_reports_events_and_deletions,
+    gaps,
+    watching_pages,
+)
+run(
+    limits,
+    locking,
+    worker_saves_its_position_after_each_job,
+    short_lived_clients_need_no_producer,
+    foreign_answers,
+    proxy_variables,
+    usage_errors_are_not_retried,
+)
 run(compare_and_set)

@@ -38,7 +38,7 @@ def use_client(number: int) -> int:
     return client.last(f"pool.{number}").data
 
 
-def pools() -> None:
+def forked_processes_share_no_connection() -> None:
     """A connection that several processes use."""
     with client.lock("held", ttl=600), FORK.Pool(4) as pool:
         results = pool.map_async(use_client, range(12), 1)
@@ -126,4 +126,10 @@ def finalizers() -> None:
     assert client.holder("g.dropped") is None
 
 
-run(pools, inherited_holds, inherited_iterators, gunicorn, finalizers)
+run(
+    forked_processes_share_no_connection,
+    inherited_holds,
+    inherited_iterators,
+    gunicorn,
+    finalizers,
+)

@@ -22,7 +22,9 @@ pub(super) fn tests() -> Vec<Trial> {
     let old = release("0.5.0");
     let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old)]);
     let mut tests = vec![
-        test_if("api::python::calls_keep_their_promises", &python, || checks("calls.py", *PROGRAM)),
+        test_if("api::python::client_methods_work_as_documented", &python, || {
+            checks("calls.py", *PROGRAM)
+        }),
         test_if("api::python::put_and_get_work", &python, || checks("kv.py", *PROGRAM)),
         test_if("api::python::calls_fail_over", &python, || checks("failover.py", *PROGRAM)),
         test_if("api::python::clients_outlast_forks", &python, || checks("forks.py", *PROGRAM)),

@@ -29,7 +29,7 @@ from support import (
 )
 
 
-def current_jobs() -> None:
+def close_lets_the_current_job_finish() -> None:
     """A job that cannot finish after `close` or is not saved, or a further job that begins."""
     slots = [client.append("current", number) for number in range(3)]
     worker = new_client()
@@ -97,7 +97,7 @@ def iterators_in_handlers() -> None:
         worker.follow("inner")
 
 
-def other_threads() -> None:
+def close_waits_for_holds_of_other_threads() -> None:
     """A `with` that ends before the holds of other threads, or a release under a running block."""
     has_lock = threading.Event()
 
@@ -116,7 +116,7 @@ def other_threads() -> None:
         future.result()
 
 
-def running_blocks() -> None:
+def renewals_continue_while_a_lock_block_runs() -> None:
     """Renewals that end before the block does, or a `with` that waits for that block forever."""
     ttl = 8
     has_lock = threading.Event()
@@ -257,6 +257,18 @@ def fenced_database() -> None:
 
 # A shell starts background jobs with SIGINT ignored, which the programs would inherit.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-run(current_jobs, calls_after_close, calls_that_outlast_close, iterators_in_handlers)
-run(other_threads, running_blocks, slow_handlers, abandoned_holds, outages, fenced_database)
+run(
+    close_lets_the_current_job_finish,
+    calls_after_close,
+    calls_that_outlast_close,
+    iterators_in_handlers,
+)
+run(
+    close_waits_for_holds_of_other_threads,
+    renewals_continue_while_a_lock_block_runs,
+    slow_handlers,
+    abandoned_holds,
+    outages,
+    fenced_database,
+)
 run(lambda: stop_programs(signal.SIGTERM), lambda: stop_programs(signal.SIGINT))

@@ -26,7 +26,7 @@ def drain(topic: str, handler) -> None:
     client.work([topic], handler, group="g", ttl=600, drain=True)
 
 
-def failures() -> None:
+def failed_job_raises_and_is_not_saved() -> None:
     """A failed job that is saved or keeps its topic, or an error that the worker swallows."""
     client.append("failing", 1)
     failure = Busy("busy", "a lock of the handler")
@@ -98,7 +98,7 @@ def start(worker: Client, topics: list[str]) -> SimpleQueue:
     return jobs
 
 
-def waiting() -> None:
+def idle_worker_wakes_for_new_work() -> None:
     """An idle worker that has no stream, or misses a job, a reset position or a free lock."""
     paths = []
 
@@ -139,4 +139,11 @@ def no_streams() -> None:
         assert jobs.get().data == 1
 
 
-run(failures, draining, bad_jobs, permissions, waiting, no_streams)
+run(
+    failed_job_raises_and_is_not_saved,
+    draining,
+    bad_jobs,
+    permissions,
+    idle_worker_wakes_for_new_work,
+    no_streams,
+)

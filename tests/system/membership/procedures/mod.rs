@@ -15,7 +15,7 @@ use deployment::Deployment;
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        test("membership::procedures::all_work_twice_in_different_orders", twice),
+        test("membership::procedures::procedures_work_twice_in_different_orders", twice),
         test("membership::procedures::a_majority_that_has_moved_is_found", moved_majority),
     ]
 }

@@ -15,11 +15,11 @@ const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("network::certificates::a_rotation_leaves_nobody_out", rotation),
+        test("network::certificates::ca_rotation_covers_all_certificates", rotation),
         test("network::certificates::only_a_restored_cluster_shares_the_authority", restored),
         test("network::certificates::certs_node_ignores_an_unusable_variable", file_in_variable),
-        test_if("network::certificates::authorities_of_openssl_sign", OPENSSL, authorities),
-        test_if("network::certificates::a_useless_authority_changes_nothing", OPENSSL, useless),
+        test_if("network::certificates::ca_created_by_openssl_can_sign", OPENSSL, authorities),
+        test_if("network::certificates::unusable_ca_changes_no_files", OPENSSL, useless),
         test_if("network::certificates::unsupported_files_are_explained", OPENSSL, unsupported),
     ]
 }

@@ -26,7 +26,7 @@ const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
-        test("network::certificates::a_running_cluster_gets_and_renews_them", moves),
+        test("network::certificates::running_cluster_enables_tls_and_renews_certificates", moves),
         test("network::certificates::a_running_cluster_goes_back_to_plain_text", goes_back),
         test("network::certificates::a_stolen_key_is_shut_out", stolen_key),
     ];

@@ -15,7 +15,7 @@ use super::network::{Hosts, PORT};
 use super::{Scenario, format_cluster, load};
 use crate::support::{TIMEOUT, final_checks, scale};
 
-pub(super) const NAME: &str = "an_outage_of_all_links_is_over_when_it_ends";
+pub(super) const NAME: &str = "cluster_recovers_promptly_after_a_network_outage";
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 

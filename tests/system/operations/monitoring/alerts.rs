@@ -35,12 +35,12 @@ const LAST: NodeId = NodeId(2);
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test_if("operations::monitoring::alerts::none_on_a_healthy_cluster", NEEDS, healthy),
-        test_if("operations::monitoring::alerts::processes_and_leaders", NEEDS, processes),
-        test_if("operations::monitoring::alerts::network", NEEDS, network),
-        test_if("operations::monitoring::alerts::disk", NEEDS, disk),
-        test_if("operations::monitoring::alerts::space", MOUNTS, space),
-        test_if("operations::monitoring::alerts::state_machine", NEEDS, state_machine),
-        test_if("operations::monitoring::alerts::certificate", NEEDS, certificate),
+        test_if("operations::monitoring::alerts::process_and_leader_alerts_fire", NEEDS, processes),
+        test_if("operations::monitoring::alerts::network_alerts_fire", NEEDS, network),
+        test_if("operations::monitoring::alerts::disk_alerts_fire", NEEDS, disk),
+        test_if("operations::monitoring::alerts::free_space_alerts_fire", MOUNTS, space),
+        test_if("operations::monitoring::alerts::state_machine_alerts_fire", NEEDS, state_machine),
+        test_if("operations::monitoring::alerts::certificate_alerts_fire", NEEDS, certificate),
         test_if(
             "operations::monitoring::alerts::status_says_that_nobody_leads",
             &NEEDS[1..],

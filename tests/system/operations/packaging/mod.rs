@@ -29,9 +29,12 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("operations::packaging::the_summary_fits_into_a_line", summary),
         Trial::test("operations::packaging::the_documents_are_complete", documents),
         Trial::test("operations::packaging::scripts_for_kubectl_refuse_arguments", arguments),
-        Trial::test("operations::packaging::rollout_chooses_in_all_states", rollout::choices),
-        test("operations::packaging::pin_keeps_another_id", scripts::pin),
-        test("operations::packaging::save_keeps_only_other_clusters", scripts::save),
+        Trial::test(
+            "operations::packaging::rollout_restarts_pods_only_when_safe",
+            rollout::choices,
+        ),
+        test("operations::packaging::pin_does_not_overwrite_a_different_id", scripts::pin),
+        test("operations::packaging::save_keeps_old_backups_only_of_other_clusters", scripts::save),
         test("operations::packaging::a_nightly_job_waits_for_the_id", scripts::late_members),
         need::test(
             "operations::packaging::make_clean_keeps_the_stores",

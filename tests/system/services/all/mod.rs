@@ -35,13 +35,16 @@ pub(crate) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
     vec![
         test("services::all::three_services_outlive_their_leader", three_services),
-        test("services::all::readers_get_no_hidden_line_and_tools_do", hiding),
-        test("services::all::an_erasing_backup_leaves_no_byte", erasing::leaves_no_byte),
+        test("services::all::hidden_messages_reach_admin_tools_but_not_readers", hiding),
+        test(
+            "services::all::erasing_backup_omits_hidden_and_truncated_text",
+            erasing::leaves_no_byte,
+        ),
         test("services::all::chat_has_times_and_reports_refusals", chat),
         test("services::all::clients_of_the_library_get_their_own_service", library),
         test("services::all::certificates_name_the_cluster_and_guard_hidden_lines", certificates),
         test_if("services::all::a_chat_backup_of_a_release_is_restored", xz, chat_backup),
-        test("services::all::unused_polls_log_no_backups", unused_polls),
+        test("services::all::poll_supervisors_log_nothing_until_polls_are_used", unused_polls),
         rate::benchmark(),
         memory::benchmark(),
     ]

@@ -20,7 +20,7 @@ const LINE_BYTES: u64 = 1000;
 const SLACK_BYTES: u64 = 2 << 20;
 
 pub(super) fn benchmark() -> Trial {
-    Trial::bench("snapshots::retention::a_long_run_levels_off", |is_test| {
+    Trial::bench("snapshots::retention::disk_usage_stays_bounded", |is_test| {
         let given = std::env::var("INDELIBLE_RETAINED_MB").ok().and_then(|it| it.parse().ok());
         let limit = if is_test { 400_000 } else { given.unwrap_or(50_u64) * 1_000_000 };
         let ratio = block_on(run(limit, is_test))?;

@@ -21,12 +21,12 @@ use crate::support::{Run, TIMEOUT, TestCluster, entries, only, options, test, te
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("snapshots::retention::a_cut_frees_the_disks_and_readers_are_told", cut_once),
-        test("snapshots::retention::members_and_backups_begin_at_the_base", by_size),
+        test("snapshots::retention::truncation_frees_space_and_is_reported_to_readers", cut_once),
+        test("snapshots::retention::transfers_and_backups_work_after_truncation", by_size),
         test("snapshots::retention::an_idle_history_ages", by_age),
         test("snapshots::retention::confirmation_warns_that_topics_are_truncated", topic_warning),
-        test("snapshots::retention::verify_reads_no_cut_line", verify_after_cut),
-        test("snapshots::retention::orders_that_cannot_be_followed_change_nothing", refusals),
+        test("snapshots::retention::verify_skips_truncated_messages", verify_after_cut),
+        test("snapshots::retention::rejected_commands_change_nothing", refusals),
         test("snapshots::retention::a_store_without_a_state_starts", returning::without_a_state),
         test_if(
             "snapshots::retention::a_returning_member_needs_room_for_one_history",

@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("web::gateway::a_proxy_works_or_is_explained", proxy),
         test("web::gateway::each_kind_of_message_has_a_limit", limits),
         test("web::gateway::an_idle_tab_stays_connected", idle_tab),
-        test("web::gateway::a_page_notices_another_log", another_log),
+        test("web::gateway::web_ui_detects_a_replaced_cluster", another_log),
         test("web::gateway::a_page_learns_of_a_lost_majority", lost_majority),
         test("web::gateway::tabs_that_ask_together_all_get_their_lines", burst),
         test("web::gateway::a_poll_cluster_loses_and_reveals_nothing", poll_cluster),

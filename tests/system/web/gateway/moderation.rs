@@ -11,10 +11,10 @@ use crate::support::test;
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("web::gateway::a_browser_is_one_person", one_person),
+        test("web::gateway::name_and_vote_limits_apply_per_browser", one_person),
         test("web::gateway::a_hidden_author_leaves_every_page", hidden_author),
         test("web::gateway::a_vote_and_a_block_outlast_a_sign_out", signed_out),
-        test("web::gateway::a_long_login_writes", long_login),
+        test("web::gateway::user_with_a_long_login_can_post", long_login),
     ]
 }
 

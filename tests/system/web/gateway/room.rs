@@ -16,7 +16,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("web::gateway::a_name_belongs_to_its_browser", names),
         test("web::gateway::hidden_text_leaves_every_page", hiding),
         test("web::gateway::a_poll_of_the_room_takes_latecomers", polls),
-        test("web::gateway::history_and_search_count_lines", history),
+        test("web::gateway::history_and_search_return_each_message_once", history),
         test("web::gateway::a_page_learns_where_the_history_begins", cut_history),
         test("web::gateway::a_page_learns_where_the_backlog_ends", backlog),
     ]

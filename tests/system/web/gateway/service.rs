@@ -28,7 +28,7 @@ pub(super) fn tests() -> Vec<Trial> {
         ),
         test("web::gateway::service::a_replaced_join_code_ends_open_pages", join_code),
         test("web::gateway::service::moderation_is_logged_and_ends_with_its_secret", moderators),
-        test("web::gateway::service::a_certificate_is_an_admins_and_is_reloaded", certificate),
+        test("web::gateway::service::admin_certificate_is_required_and_reloaded", certificate),
     ]
 }
 

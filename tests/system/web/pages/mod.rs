@@ -40,10 +40,10 @@ pub(crate) fn tests() -> Vec<Trial> {
     const NEEDS: &[Need] = &[Need::Browser, Need::Program("chromedriver")];
     const NGINX: &[Need] = &[NEEDS[0], NEEDS[1], Need::Program("nginx")];
     vec![
-        test("web::pages::each_line_is_there_once_whatever_is_killed", storm),
+        test("web::pages::messages_appear_exactly_once_despite_kills", storm),
         Trial::test("web::pages::wrong_files_and_ports_are_named", refusals),
         test_if("web::pages::two_tabs_outlive_a_leader_and_a_gateway", NEEDS, tabs),
-        test_if("web::pages::anybody_can_use_the_page", NEEDS, anybody),
+        test_if("web::pages::web_ui_is_accessible_and_reports_failures", NEEDS, anybody),
         test_if(
             "web::pages::a_class_behind_nginx_outlives_leader_and_gateway",
             NGINX,

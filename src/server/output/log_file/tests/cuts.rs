@@ -76,7 +76,7 @@ fn a_torn_end_at_any_distance_from_a_cut_leaves_no_gap() {
 /// Fails if an intact file is renamed or rewritten, as when a character seems to be a hole because
 /// a probe ends within it.
 #[test]
-fn an_intact_file_goes_on() {
+fn intact_log_file_is_continued_after_truncation() {
     for bytes in (2..140).step_by(2) {
         let (entries, whole) = long_log(0..20, bytes, "\u{e9}");
         let place = Place::holding(&long_log(0..15, bytes, "\u{e9}").1);
@@ -87,7 +87,7 @@ fn an_intact_file_goes_on() {
 
 /// Fails if a cut lets the node take a file that is no log, or one that was edited.
 #[test]
-fn a_foreign_file_stays_after_a_cut() {
+fn foreign_file_is_not_modified_after_truncation() {
     let (entries, _) = long_log(0..20, 4, "ab");
     let binary = with_hole(&[0; 2000], 0..2000, 1);
     for held in [&b"notes"[..], b"notes\n", b"0 abab\na note\n", b"0 abab\n10 x\n", &binary] {
@@ -99,7 +99,7 @@ fn a_foreign_file_stays_after_a_cut() {
 
 /// Fails if a cut that overtakes the writer leaves a gap, or if the renamed file replaces another.
 #[test]
-fn a_renamed_file_replaces_none() {
+fn renaming_a_log_file_overwrites_no_other_file() {
     let place = Place::holding(b"");
     fs::write(place.path().with_added_extension("before-3"), "earlier").expect("writes");
     let mut log = LogFile::open(&place.path(), line_of).expect("opens");
@@ -116,7 +116,7 @@ fn a_renamed_file_replaces_none() {
 /// Fails if a node that cannot begin a new file stops, appends after the gap, or renames a file
 /// that is not its own.
 #[test]
-fn a_gap_waits_until_a_new_file_can_begin() {
+fn writing_pauses_at_a_gap_until_a_new_file_can_be_created() {
     let place = Place::holding(b"0 a\n");
     let mut log = LogFile::open(&place.path(), line_of).expect("opens");
     fs::rename(place.path(), place.path().with_added_extension("1")).expect("moves");

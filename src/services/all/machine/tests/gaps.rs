@@ -78,7 +78,7 @@ fn lost_events_are_a_gap() {
 
 /// Fails if a reader of lines is refused for cut events, or skips a cut line.
 #[test]
-fn a_reader_of_lines_is_refused_only_for_cut_lines() {
+fn chat_read_fails_only_if_messages_were_truncated() {
     let mut node = AllHarness::new();
     let old = node.say(&guest("ann"), "old").expect("a line");
     node.add("a");
@@ -93,7 +93,7 @@ fn a_reader_of_lines_is_refused_only_for_cut_lines() {
 /// Fails if a cut or a restart takes a kept event, if the event outlives its successor in silence,
 /// or if a new reader gets a position that is refused.
 #[test]
-fn a_kept_event_outlasts_cuts_while_it_is_the_last() {
+fn latest_kept_event_survives_truncation() {
     let mut node = AllHarness::new();
     let a = node.write(kept("config.a", "1")).expect("kept");
     let b = node.write(kept("config.b", "1")).expect("kept");
@@ -119,7 +119,7 @@ fn a_kept_event_outlasts_cuts_while_it_is_the_last() {
 /// Fails if a reader misses a deletion, by either command or after a cut, or if the retry of a
 /// deletion takes a new topic of that name.
 #[test]
-fn a_deletion_is_told_and_happens_once() {
+fn topic_deletion_is_reported_to_readers_and_applied_once() {
     let mut node = AllHarness::new();
     let keyed = |key| Write { once: Some(Once::Key(IdempotencyKey(key))), ..deletion("a") };
     let of_nothing = node.write(keyed(1)).expect("no topic");
@@ -146,7 +146,7 @@ fn a_deletion_is_told_and_happens_once() {
 /// Fails if a full disk lets the deletions of expired topics grow the archive, or if it refuses a
 /// retry, or a deletion that makes room or adds nothing.
 #[test]
-fn the_deletion_of_an_expired_topic_is_new_history() {
+fn deleting_an_expired_topic_needs_free_space() {
     let mut node = AllHarness::new();
     node.add("expired");
     let first = node.add("live");

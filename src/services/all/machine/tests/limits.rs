@@ -11,7 +11,7 @@ use crate::wire::codec;
 /// Fails if a repeat adds a line, if keys ignore the content or the name, if a refusal uses up a
 /// key, or if a key expires early or never.
 #[test]
-fn a_key_adds_its_line_once() {
+fn idempotency_key_deduplicates_messages() {
     let (mut node, ci) = (AllHarness::of_second_version(), token("ci"));
     let said = |slot, is_repeat| Ok(Reply::Said { slot: Slot(slot), is_repeat });
     assert_eq!(node.send(&say(&ci, Some(7), "built")), said(0, false));

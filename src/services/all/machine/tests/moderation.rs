@@ -149,7 +149,7 @@ fn a_browser_has_few_names_one_vote_and_one_block() {
 
 /// Fails if a line, a poll or a vote of a removed author survives, or if those of others do not.
 #[test]
-fn a_moderator_undoes_what_a_visitor_has_done() {
+fn hiding_an_author_removes_their_messages_polls_and_votes() {
     let mut node = AllHarness::of_first_version();
     let (ann, old) = (node.member("ann", 1), node.member("old", 2));
     let lunch = node.open(&ann, question("lunch")).expect("opened");
@@ -225,7 +225,7 @@ fn hiding_reaches_all_names_of_a_browser() {
 /// Fails if a moderator's poll lacks the mark or has it under version 2, or if the mark keeps the
 /// asker from closing the poll, or a moderator from hiding it with its author.
 #[test]
-fn polls_carry_the_mark_from_version_3_on() {
+fn polls_have_the_moderator_mark_from_version_3() {
     for mut node in [AllHarness::of_second_version(), AllHarness::new()] {
         let ann = node.member("ann", 1);
         let teacher = Actor { is_moderator: true, ..ann.clone() };
@@ -306,7 +306,7 @@ fn tables_shrink_with_the_history() {
 
 /// Fails if a switch has no effect or locks the class out, or if a snapshot loses it.
 #[test]
-fn switches_and_the_notice_hold() {
+fn room_settings_and_notice_take_effect_and_survive_a_snapshot() {
     let mut node = AllHarness::new();
     let ann = node.member("ann", 1);
     let notice = "Room 12".to_owned();
@@ -337,7 +337,7 @@ fn switches_and_the_notice_hold() {
 
 /// Fails if the mark is missing or changes the author, or if the list lacks the use of a name.
 #[test]
-fn lines_carry_the_mark_and_names_their_use() {
+fn moderator_messages_are_marked_and_name_usage_is_listed() {
     let mut node = AllHarness::new();
     let ann = node.member("ann", 1);
     node.time_ms = 5000;

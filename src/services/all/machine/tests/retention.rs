@@ -41,7 +41,7 @@ fn the_room_shrinks_with_its_history() {
 
 /// Fails if a cut takes a result that its client has not confirmed, or if confirmed ones stay.
 #[test]
-fn owed_results_outlive_their_entries() {
+fn unconfirmed_poll_results_survive_truncation() {
     let mut node = AllHarness::new();
     node.apply(&join("ann"));
     for poll in (1..=5).map(poll::PollId) {
@@ -61,7 +61,7 @@ fn owed_results_outlive_their_entries() {
 
 /// Fails if a later entry is saved in place of a lost result, or if lost results hide an open poll.
 #[test]
-fn polls_go_on_after_a_cut_of_lost_results() {
+fn polls_work_after_lost_results_are_truncated() {
     let mut node = AllHarness::new();
     node.apply(&join("ann"));
     node.apply(&ask_all(None));

@@ -216,7 +216,7 @@ fn keys_and_producers_expire_by_measured_time() {
 
 /// Fails if the number of topics has no limit, or if a deleted topic keeps its place or its events.
 #[test]
-fn deleting_a_topic_makes_room() {
+fn deleting_a_topic_frees_capacity_under_the_topic_limit() {
     let mut node = AllHarness::new();
     for number in 0..TOPICS_MAX {
         node.add(&number.to_string());

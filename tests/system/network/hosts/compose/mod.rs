@@ -24,7 +24,7 @@ const UPGRADE: &str = "compose::takes_over_the_volumes_of_a_release";
 const TOOLS: &str = "compose::cli_runs_each_part_in_the_users_folder";
 const SETTINGS: &str = "compose::settings_reach_the_page_and_the_api";
 const RESTORE: &str = "compose::a_backup_on_the_host_is_restored";
-const LIVE: &str = "compose::only_the_key_gives_the_buttons_of_the_live_view";
+const LIVE: &str = "compose::live_view_buttons_require_the_key";
 
 pub(super) const NAMES: [&str; 6] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE];
 

@@ -19,11 +19,11 @@ use crate::support::need::Need;
 use crate::support::{Run, exit, until};
 use operator::{Operator, commands};
 
-const ADMISSION: &str = "kubernetes::each_overlay_meets_the_level_restricted";
+const ADMISSION: &str = "kubernetes::overlays_meet_restricted_pod_security";
 const DAILY: &str = "kubernetes::survives_a_rollout_and_lost_volumes";
 const RESTORE: &str = "kubernetes::a_nightly_backup_is_restored_with_tls_into_five";
 const MACHINES: &str = "kubernetes::a_drain_and_a_rollout_keep_the_majority";
-const FIVE: &str = "kubernetes::a_machine_takes_two_of_five_members";
+const FIVE: &str = "kubernetes::machine_hosts_at_most_two_of_five_members";
 
 pub(super) const NAMES: [&str; 5] = [ADMISSION, DAILY, RESTORE, MACHINES, FIVE];
 
