@@ -141,7 +141,7 @@ async fn large_events() -> Result<(), Failed> {
     for _ in 0..30 {
         shared.crawler.call("GET /v1/topics/quiet/events?from=0").await?.ok();
     }
-    let poller = async |_| {
+    let reader = async |_| {
         let page = shared.crawler.call("GET /v1/topics/pages/events?from=0").await?.ok();
         assert_eq!(page["events"][0]["data"].as_str().map(str::len), Some(180 << 10));
         Ok::<_, Failed>(())
@@ -150,7 +150,7 @@ async fn large_events() -> Result<(), Failed> {
         shared.write_and_renew().await?;
         shared.payroll.call("GET /v1/topics/salaries/last").await?.expect(200)
     };
-    tokio::try_join!(try_join_all((0..64).map(poller)), holder).map(drop)
+    tokio::try_join!(try_join_all((0..64).map(reader)), holder).map(drop)
 }
 
 /// Fails if a request without a wait slot gets a status after which the client gives up.
