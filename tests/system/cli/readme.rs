@@ -94,7 +94,7 @@ fn rest_of_line<'o>(output: &'o str, text: &str) -> Result<&'o str, Failed> {
 }
 
 /// Fails if a documented or suggested command fails, or does not print a documented line. Only the
-/// process ID is replaced, and only `make test` and `cargo bench` are skipped.
+/// process ID is replaced, and only `make test` is skipped.
 async fn journey() -> Result<(), Failed> {
     let checkout = Checkout::new()?;
     assert!(README.contains("```sh\nmake run "));
@@ -117,7 +117,7 @@ async fn journey() -> Result<(), Failed> {
 }
 
 fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {
-    for (line, text) in steps(README).into_iter().filter(|(line, _)| *line != "cargo bench") {
+    for (line, text) in steps(README) {
         let (script, shown) = match text.split_once("END\n") {
             Some((input, shown)) => (format!("{line}\n{input}END"), shown),
             None => (line.to_owned(), text),
