@@ -5,9 +5,9 @@ use std::fmt;
 /// The two parts of an error message, each without a final period.
 #[derive(Debug)]
 pub(crate) struct Advised {
-    /// What went wrong.
+    /// The description of the failure.
     pub(crate) symptom: String,
-    /// What the operator should do.
+    /// The next step for the operator.
     pub(crate) advice: String,
 }
 

@@ -173,7 +173,8 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     }
     let outdated = folder.outdated_clients();
     if !outdated.is_empty() {
-        let (names, out) = (outdated.join(" "), quote_os(out));
+        let names = outdated.join(" ");
+        let out = quote_os(out);
         tracing::warn!(
             "some client certificates are out of date; run `indelible certs client {names} --out \
              {out}`"

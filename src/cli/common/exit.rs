@@ -98,7 +98,7 @@ enum Advice {
 pub struct Failure {
     code: u8,
     cause: Option<Cause>,
-    /// What went wrong; `None` if that was printed already.
+    /// The description of the failure; `None` if it was printed already.
     symptom: Option<String>,
     advice: Vec<Advice>,
 }

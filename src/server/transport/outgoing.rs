@@ -335,7 +335,8 @@ impl Dialler {
     }
 
     fn record_failure(&self, reason: &str) {
-        let (address, error) = (self.peer.address.clone(), readable(reason));
+        let address = self.peer.address.clone();
+        let error = readable(reason);
         let mut outbox = self.shared.outbox();
         if outbox.first_contact != FirstContact::Succeeded {
             outbox.first_contact = FirstContact::Failed { address, error };
