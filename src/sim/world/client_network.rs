@@ -296,29 +296,60 @@ mod tests {
         }
     }
 
-    /// Fails if clients wait for the silence timeout, 2.5 election timeouts, before they move.
+    /// Whether all clients are connected to this node.
+    fn are_at(world: &World, node: NodeId) -> bool {
+        world.parties.clients.iter().all(|client| client.connection.target() == Some(node))
+    }
+
+    /// Returns a world whose leader has just fallen silent, with two idle clients connected to it.
+    fn with_silent_leader(seed: u64) -> (World, NodeId) {
+        let mut scenario = Scenario::calm(3, 64);
+        (scenario.load.clients, scenario.load.request_ticks) = (2, 2);
+        let (mut world, leader) = led(seed, scenario);
+        world.run_with_faults();
+        world.calm();
+        while !are_at(&world, leader) {
+            world.next();
+        }
+        world.net.isolate(leader, u64::MAX);
+        world.parties.cut = Some((leader, u64::MAX));
+        (world, leader)
+    }
+
+    /// Returns the ticks until all clients are connected to a different leader.
+    fn ticks_until_clients_move(world: &mut World, old_leader: NodeId) -> u64 {
+        let start = world.now;
+        while !world.leader().is_some_and(|it| it != old_leader && are_at(world, it)) {
+            world.next();
+            assert!(world.now < start + 100 * 64, "{}", world.status_report());
+        }
+        world.now - start
+    }
+
+    /// Fails if a writer or a reader waits for the silence timeout, 2.5 election timeouts, before
+    /// it moves.
     #[test]
     #[ignore = "full tier"]
     fn clients_follow_an_election_after_the_leader_falls_silent() {
         for seed in 0..count(3, 30) {
-            let mut scenario = Scenario::calm(3, 64);
-            (scenario.load.clients, scenario.load.request_ticks) = (2, 2);
-            let (mut world, leader) = led(seed, scenario);
-            world.run_with_faults();
-            world.calm();
-            let are_at = |world: &World, node| {
-                world.parties.clients.iter().all(|client| client.connection.target() == node)
-            };
-            while !are_at(&world, Some(leader)) {
-                world.next();
-            }
-            world.net.isolate(leader, u64::MAX);
-            world.parties.cut = Some((leader, u64::MAX));
-            let end = world.now + 2 * 64;
-            while !world.leader().is_some_and(|it| it != leader && are_at(&world, Some(it))) {
-                world.next();
-                assert!(world.now < end, "seed {seed}: {}", world.status_report());
-            }
+            let (mut world, leader) = with_silent_leader(seed);
+            let context = world.context();
+            world.parties.clients[0].issue(world.now, &mut world.parties.history);
+            world.parties.clients[1].read(&context, &mut world.parties.history);
+            let ticks = ticks_until_clients_move(&mut world, leader);
+            assert!(ticks < 2 * 64, "seed {seed}: {ticks} ticks");
+        }
+    }
+
+    /// Fails if idle clients ask other members about a silent leader, or if they stay with it
+    /// beyond the silence timeout.
+    #[test]
+    #[ignore = "full tier"]
+    fn idle_clients_leave_a_silent_leader_at_the_silence_timeout() {
+        for seed in 0..count(1, 3) {
+            let (mut world, leader) = with_silent_leader(seed);
+            let ticks = ticks_until_clients_move(&mut world, leader);
+            assert!((2 * 64..4 * 64).contains(&ticks), "seed {seed}: {ticks} ticks");
         }
     }
 
