@@ -3,13 +3,16 @@
 //! The first step of a handshake takes most of its CPU time. Handshakes take that step one at a
 //! time, and all other connections are served in between. The remaining steps run concurrently, so
 //! a slow client blocks nobody.
+//!
+//! The newest connection goes first. Under overload, the oldest one is about to time out, so a
+//! first-in, first-out queue would spend all CPU time on handshakes that never finish.
 
 use std::pin::pin;
 
 use futures_util::FutureExt;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 
 /// The maximum number of concurrent handshakes in one pool.
@@ -18,26 +21,32 @@ const HANDSHAKES_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct HandshakePool {
     permits: Semaphore,
-    /// Held by the handshake that is taking its first step. The oldest connection goes next.
-    turn: Mutex<()>,
+    /// Held by the handshake that is taking its first step.
+    turn: LifoLock,
 }
 
 impl HandshakePool {
     pub(super) fn new() -> HandshakePool {
-        HandshakePool { permits: Semaphore::new(HANDSHAKES_MAX), turn: Mutex::new(()) }
+        HandshakePool { permits: Semaphore::new(HANDSHAKES_MAX), turn: LifoLock::new() }
     }
 
-    /// Runs a handshake when it is its turn. Returns `None` if the client has given up by then.
+    /// Runs a handshake when it is its turn. Returns `None` if the client gives up before then.
     pub(super) async fn run<F: Future>(
         &self,
         socket: TcpStream,
         handshake: impl FnOnce(TcpStream) -> F,
     ) -> Option<F::Output> {
-        let turn = self.turn.lock().await;
-        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        if is_closed(&socket) {
-            return None;
-        }
+        let waiting = async {
+            let turn = self.turn.lock().await;
+            (turn, self.permits.acquire().await.expect("the semaphore is never closed"))
+        };
+        // An old connection may never get its turn. It must leave the queue when it is closed, or
+        // closed connections would fill the node's limit and keep new clients out.
+        let (turn, _permit) = tokio::select! {
+            biased;
+            () = closed(&socket) => return None,
+            acquired = waiting => acquired,
+        };
         let mut handshake = pin!(handshake(socket));
         let finished = handshake.as_mut().now_or_never();
         yield_now().await;
@@ -49,10 +58,38 @@ impl HandshakePool {
     }
 }
 
-/// Whether the other end has closed the connection, even if its last bytes are still unread.
-fn is_closed(socket: &TcpStream) -> bool {
-    let ready = socket.ready(Interest::READABLE).now_or_never();
-    matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
+/// A lock that goes to its newest waiter. While it is free, the `Notify` stores a permit.
+#[derive(Debug)]
+struct LifoLock(Notify);
+
+struct LifoGuard<'a>(&'a Notify);
+
+impl LifoLock {
+    fn new() -> LifoLock {
+        let released = Notify::new();
+        released.notify_last();
+        LifoLock(released)
+    }
+
+    /// Cancel safe: a waiter that is dropped after its notification passes it on.
+    async fn lock(&self) -> LifoGuard<'_> {
+        self.0.notified().await;
+        LifoGuard(&self.0)
+    }
+}
+
+impl Drop for LifoGuard<'_> {
+    fn drop(&mut self) {
+        self.0.notify_last();
+    }
+}
+
+/// Waits until the other end has closed the connection, even if its last bytes are still unread.
+async fn closed(socket: &TcpStream) {
+    // `READABLE` would be ready at once because of those bytes. `PRIORITY` also reports a close,
+    // and nothing else, since the socket is not registered for urgent data. An error means that the
+    // runtime is shutting down.
+    let _ = socket.ready(Interest::PRIORITY).await;
 }
 
 #[cfg(test)]
@@ -84,21 +121,29 @@ mod tests {
         let pool = HandshakePool::new();
         let (client, socket) = connection().await;
         drop(client);
-        let closing = async {
-            while !is_closed(&socket) {
-                yield_now().await;
-            }
-        };
-        timeout(TIMEOUT, closing).await.expect("the close is noticed");
+        timeout(TIMEOUT, closed(&socket)).await.expect("the close is noticed");
         assert_eq!(pool.run(socket, async |_| ()).await, None);
 
         let (_client, socket) = connection().await;
+        socket.readable().await.expect("the unread byte");
         assert_eq!(timeout(TIMEOUT, pool.run(socket, async |_| ())).await, Ok(Some(())));
     }
 
-    /// Fails if handshakes start together, or if a stalled one blocks the next.
+    /// Fails if a closed connection stays in the queue until its turn.
     #[tokio::test]
-    async fn handshakes_start_one_at_a_time() {
+    async fn a_connection_that_closes_leaves_the_queue() {
+        let pool = HandshakePool::new();
+        let _turn = pool.turn.lock().await;
+        let (client, socket) = connection().await;
+        let mut waiting = pin!(pool.run(socket, async |_| ()));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(client);
+        assert_eq!(timeout(TIMEOUT, waiting).await, Ok(None));
+    }
+
+    /// Fails if handshakes start together or oldest first, or if a stalled one blocks the next.
+    #[tokio::test]
+    async fn handshakes_start_one_at_a_time_and_newest_first() {
         let pool = HandshakePool::new();
         let started = &RefCell::new(Vec::new());
         let mut handshakes = Vec::new();
@@ -110,9 +155,26 @@ mod tests {
                 pending::<()>().await;
             })));
         }
-        for expected in [&[0][..], &[0, 1], &[0, 1, 2]] {
+        // In the third round, handshake 1 is polled before handshake 2 ends its turn.
+        for expected in [&[0][..], &[0, 2], &[0, 2], &[0, 2, 1]] {
             handshakes.iter_mut().for_each(|it| assert!(it.now_or_never().is_none()));
             assert_eq!(*started.borrow(), expected);
         }
+    }
+
+    /// Fails if a handshake that times out just as it gets its turn blocks all later ones.
+    #[test]
+    fn a_canceled_waiter_passes_the_lock_on() {
+        let lock = LifoLock::new();
+        let guard = lock.lock().now_or_never().expect("a new lock is free");
+        let mut older = Box::pin(lock.lock());
+        let mut newer = Box::pin(lock.lock());
+        assert!(older.as_mut().now_or_never().is_none());
+        assert!(newer.as_mut().now_or_never().is_none());
+
+        drop(guard);
+        assert!(older.as_mut().now_or_never().is_none());
+        drop(newer);
+        assert!(older.now_or_never().is_some());
     }
 }
