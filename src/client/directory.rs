@@ -36,6 +36,8 @@ struct Entry {
     last_census: Arc<tokio::sync::Mutex<Option<Arc<Census>>>>,
     /// The time of the last census that was taken to check a provisional choice.
     counted_at: Option<Instant>,
+    /// The number of consecutive censuses that have lasted until their timeout.
+    census_timeouts: u32,
     /// The time of the last handshake that was made only to learn the id.
     asked_at: Option<Instant>,
     /// The number of voters.
@@ -190,6 +192,17 @@ impl Directory {
     /// Like [`Directory::take_turn_to_ask`], for the census of a provisional choice.
     pub(super) fn take_turn_to_count(&self, interval: Duration, now: Instant) -> bool {
         take_turn(&mut lock(&self.0).counted_at, interval, now)
+    }
+
+    /// Records the end of a census.
+    pub(super) fn record_census(&self, has_timed_out: bool) {
+        let timeouts = &mut lock(&self.0).census_timeouts;
+        *timeouts = if has_timed_out { timeouts.saturating_add(1) } else { 0 };
+    }
+
+    /// Returns the number of consecutive censuses that have timed out.
+    pub(super) fn census_timeouts(&self) -> u32 {
+        lock(&self.0).census_timeouts
     }
 
     /// Records addresses of members, so that a cluster with only these has the same entry.

@@ -43,7 +43,7 @@ pub(crate) mod rule {
     pub(crate) use super::tally::{Answer, Tally};
 }
 
-/// The interval between the censuses of a process while most members are silent.
+/// The minimum interval between the censuses of a process while most members are silent.
 const DOUBTFUL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval for any other provisional choice. With an old cluster file, it may last for months.
@@ -266,7 +266,9 @@ impl ClusterIdentity {
     }
 
     async fn take_census(&self, listed: &[Member], timeout: Duration) -> Census {
+        let started_at = Instant::now();
         let census = Census::take(self, listed, timeout, Tally::has_majority).await;
+        self.directory.record_census(census.ended_at - started_at >= timeout);
         match self.directory.with_choice(|choice| choice.on_tally(&census.tally)) {
             Some(Effect::Warn(doubt)) => {
                 tracing::warn!(
@@ -289,9 +291,10 @@ impl ClusterIdentity {
     /// Repeats the census of a provisional choice in the background, when that is due. Fails with
     /// the error for the node at `address` if the choice has yielded.
     fn follow_choice(&self, address: &str) -> Result<(), LinkError> {
+        let doubtful_interval = self.doubtful_interval();
         let interval = self.directory.with_choice(|choice| match choice.overruled() {
             Some(objection) => Err(self.refusal(address, &objection)),
-            None if choice.doubt().is_some() => Ok(Some(DOUBTFUL_INTERVAL)),
+            None if choice.doubt().is_some() => Ok(Some(doubtful_interval)),
             None => Ok(choice.is_provisional().then_some(PROVISIONAL_INTERVAL)),
         })?;
         if interval.is_some_and(|it| self.directory.take_turn_to_count(it, Instant::now())) {
@@ -301,6 +304,14 @@ impl ClusterIdentity {
             tokio::spawn(async move { identity.take_census(&listed, CONNECT_TIMEOUT).await });
         }
         Ok(())
+    }
+
+    /// Returns the interval between censuses while most members are silent. It doubles after each
+    /// census that times out: the members may be overloaded, and hundreds of clients that dial all
+    /// of them every second would keep them so. A stopped member fails at once, and adds no delay.
+    fn doubtful_interval(&self) -> Duration {
+        let factor = 2u32.saturating_pow(self.directory.census_timeouts());
+        DOUBTFUL_INTERVAL.saturating_mul(factor).min(PROVISIONAL_INTERVAL)
     }
 
     /// Checks the node's introduction, and learns from it. A node of release 0.1.0 sends none, and
@@ -376,5 +387,42 @@ impl Unidentified {
     /// Returns the error that waiting does not end, if there is one.
     pub(super) fn lasting(self) -> Option<LinkError> {
         self.conflict.or_else(|| self.errors.into_values().find(LinkError::is_lasting))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    /// Fails if clients keep up the load on members that time out, or if they are slow to notice
+    /// the return of stopped members.
+    #[tokio::test]
+    async fn censuses_back_off_only_while_they_time_out() {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let address = socket.local_addr().expect("an address").to_string();
+        let cluster = Cluster::from_addresses("census-backoff", &[address]).expect("a cluster");
+        let identity = ClusterIdentity::of(&cluster);
+        let interval_after = async |timeout| {
+            identity.take_census(&cluster.nodes, timeout).await;
+            identity.doubtful_interval().as_secs()
+        };
+        let (short, long) = (Duration::from_millis(10), Duration::from_secs(60));
+
+        // The port refuses connections until it listens. Then it accepts them, but never responds.
+        assert_eq!(interval_after(long).await, 1);
+        let listener = socket.listen(16).expect("a listener");
+        for expected in [2, 4, 8, 10, 10] {
+            assert_eq!(interval_after(short).await, expected);
+        }
+        let closing = tokio::spawn(async move {
+            while let Ok(connection) = listener.accept().await {
+                drop(connection);
+            }
+        });
+        assert_eq!(interval_after(long).await, 1);
+        closing.abort();
     }
 }
