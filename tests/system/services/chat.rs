@@ -240,7 +240,7 @@ async fn give_up(cluster: &TestCluster, lines: u32, wait: &str) -> Result<String
 /// Fails if a client never resends an unanswered message, if it resends the message under another
 /// number, or if a resend is not counted.
 async fn batch() -> Result<(), Failed> {
-    const COUNT: u64 = 2000;
+    let count: u64 = scale::count(400, 2000);
     let options = Options { allow_faults: true, ..options(3) };
     let mut cluster = TestCluster::new(options, only(Service::Chat))?;
     // Only the crash may change the leader, also on a busy machine.
@@ -248,23 +248,23 @@ async fn batch() -> Result<(), Failed> {
     cluster.up().await?;
     let leader = cluster.wait_for_leader().await?;
     // An Accept has at most one message of each client, so the crash comes within the batch.
-    cluster.order(leader, Order::Bomb(COUNT / 10)).await?;
-    let flags = format!("--batch {COUNT} --size 40 --clients 4 --json");
+    cluster.order(leader, Order::Bomb(count / 10)).await?;
+    let flags = format!("--batch {count} --size 40 --clients 4 --json");
     let output = chat(&cluster, &flags).run_async().await?;
     until("the leader has crashed", async || Ok(cluster.ended(leader))).await?;
     assert_eq!((output.status, &*output.err), (0, ""), "no progress bar where nobody sees it");
     let report = output.json();
     assert_eq!(
         (report["sent"].as_u64(), report["acknowledged"].as_u64()),
-        (Some(COUNT), Some(COUNT))
+        (Some(count), Some(count))
     );
     assert!(report["retried"].as_u64() >= Some(1), "{report}");
     assert!(report["p50_us"].as_u64() <= report["max_us"].as_u64(), "{report}");
     let log = log(&cluster).await?;
     let texts = log.iter().filter_map(|line| line.split_once(": ").map(|(_, text)| text));
     let numbers: BTreeSet<&str> = texts.filter_map(|text| text.split(' ').next()).collect();
-    assert_eq!(log.len() as u64, COUNT, "as many lines as messages");
-    assert_eq!(numbers.len() as u64, COUNT, "each once");
+    assert_eq!(log.len() as u64, count, "as many lines as messages");
+    assert_eq!(numbers.len() as u64, count, "each once");
     let of_one = log.iter().filter_map(|line| line.split_once(" client 3 seq "));
     let sequence: Vec<&str> = of_one.filter_map(|(_, rest)| rest.split(' ').next()).collect();
     let in_order = sequence.iter().zip(1..).all(|(found, next)| found.parse() == Ok(next));
