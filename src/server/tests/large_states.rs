@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
 use super::*;
+use crate::paxos::durable::Record;
 use crate::rsm::FrozenState;
 use crate::storage::wal::{self, Identity, Store};
 use crate::wire::client::NodeStatus;
@@ -217,7 +218,10 @@ async fn the_log_of_a_large_state_is_spilled() {
     let storage = Storage::read(&store).expect("readable");
     let files = storage.stored::<()>(Pace::NEVER).expect("readable");
     let machine = Counter(0, control);
-    let replayed = crate::node::replay_stored::<_, ()>(&storage.wal.state(), files, machine);
+    // The node may stop before it records its last decision. With one member, each vote is decided.
+    let state = storage.wal.state();
+    let decided = Record::Decided(state.end());
+    let replayed = crate::node::replay_stored::<_, ()>(&state.then([decided]), files, machine);
     assert_eq!(replayed.expect("the log has no gap").machine().0, count);
 }
 
