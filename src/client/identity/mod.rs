@@ -308,7 +308,7 @@ impl ClusterIdentity {
 
     /// Returns the interval between censuses while most members are silent. It doubles after each
     /// census that times out: the members may be overloaded, and hundreds of clients that dial all
-    /// of them every second would keep them so. A stopped member fails at once, and adds no delay.
+    /// of them every second would prolong the overload. A refused connection adds no delay.
     fn doubtful_interval(&self) -> Duration {
         let factor = 2u32.saturating_pow(self.directory.census_timeouts());
         DOUBTFUL_INTERVAL.saturating_mul(factor).min(PROVISIONAL_INTERVAL)
@@ -409,7 +409,8 @@ mod tests {
             identity.take_census(&cluster.nodes, timeout).await;
             identity.doubtful_interval().as_secs()
         };
-        let (short, long) = (Duration::from_millis(10), Duration::from_secs(60));
+        let short = Duration::from_millis(10);
+        let long = Duration::from_secs(60);
 
         // The port refuses connections until it listens. Then it accepts them, but never responds.
         assert_eq!(interval_after(long).await, 1);
