@@ -393,8 +393,11 @@ impl Unidentified {
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpSocket;
+    use tokio::runtime::Handle;
 
+    use super::known_cluster::tests::node;
     use super::*;
+    use crate::wire::cluster_id::IdState;
 
     /// Fails if clients keep up the load on members that time out, or if they are slow to notice
     /// the return of stopped members.
@@ -425,5 +428,34 @@ mod tests {
         });
         assert_eq!(interval_after(long).await, 1);
         closing.abort();
+    }
+
+    /// Fails if the background census ignores the backoff, or stops after many timeouts.
+    #[tokio::test]
+    async fn background_census_starts_after_the_backoff() {
+        // The test never yields, so no census runs and these addresses are not dialed.
+        let addresses = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));
+        let evidence = node(IdState::Settled(ClusterId(1)), &[1; 3]);
+        let minority = Tally {
+            listed: [0, 1, 2].map(NodeId).into(),
+            answers: vec![Answer { evidence, ..Answer::default() }],
+        };
+        let runtime = Handle::current().metrics();
+
+        for (timeouts, elapsed_seconds, is_due) in [(0, 1, true), (4, 1, false), (40, 10, true)] {
+            let name = format!("census-after-{timeouts}-timeouts");
+            let cluster = Cluster::from_addresses(&name, &addresses).expect("a cluster");
+            let identity = ClusterIdentity::of(&cluster);
+            identity.directory.with_choice(|choice| choice.on_tally(&minority));
+            for _ in 0..timeouts {
+                identity.directory.record_census(true);
+            }
+            let last_census_at = Instant::now() - Duration::from_secs(elapsed_seconds);
+            assert!(identity.directory.take_turn_to_count(Duration::ZERO, last_census_at));
+
+            let tasks_before = runtime.num_alive_tasks();
+            identity.follow_choice(&addresses[0]).expect("the choice is not overruled");
+            assert_eq!(runtime.num_alive_tasks() > tasks_before, is_due, "{name}");
+        }
     }
 }
