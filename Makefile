@@ -61,7 +61,10 @@ UNIT_TESTS = MAKEFLAGS= INDELIBLE_COUNTS=full $(TIER_ENV) NEXTEST_TEST_THREADS=4
 UNIT_TEST_FILTER = -- $(ALL_UNIT_TESTS)
 BUILD_TESTS = $(UNIT_TESTS) --no-run && $(TEST) $(OTHER_TESTS) --no-run
 else
-UNIT_TESTS = $(TEST) --lib
+# The unit tests spend half of their time waiting for timeouts and fsyncs, so with one thread per
+# core, a small machine would be half idle.
+RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
+UNIT_TESTS = RUST_TEST_THREADS=$(RUST_TEST_THREADS) $(TEST) --lib
 # One command compiles the library with its unit tests and without them at the same time.
 BUILD_TESTS = $(UNIT_TESTS) $(OTHER_TESTS) --no-run
 endif
