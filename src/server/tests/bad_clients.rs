@@ -163,7 +163,7 @@ async fn what_a_client_sends_right_behind_its_hello_is_answered() {
 /// Fails if a busy client gets a "queued" message for a request that is already answered.
 #[tokio::test]
 async fn an_answered_request_gets_no_queued_message() {
-    let servers = TestServers::start(3);
+    let servers = TestServers::with_stable_leader();
     is_well(&servers).await;
     let mut probe = servers.probe(NodeId(0)).await;
     // A follower may learn a moment later who leads.
@@ -191,6 +191,7 @@ async fn an_answered_request_gets_no_queued_message() {
             match stranger.receive().await.expect("connected") {
                 FromNode::Reply { .. } => break,
                 FromNode::Queued(number) => assert_eq!(number.0, sent, "it was answered"),
+                FromNode::Rejected { why, .. } => panic!("request {sent} was rejected: {why:?}"),
                 _ => (),
             }
         }
@@ -300,9 +301,17 @@ async fn clients_leave_a_leader_whose_disk_has_stalled() {
     };
     assert_eq!(send("a").await, Slot(0));
     let mut status = client.status();
-    let leads = status.wait_for(|status| status.connected == status.leader).await;
-    let leader = leads.expect("lives").leader.expect("somebody leads");
-    assert_eq!(servers.probe(leader).await.status().await.expect("answers").role, Role::Leader);
+    // On a busy machine, there may be an election that the client has not noticed yet.
+    let finding = async {
+        loop {
+            let known = status.wait_for(|it| it.leader.is_some() && it.connected == it.leader);
+            let node = known.await.expect("lives").leader.expect("somebody leads");
+            if servers.probe(node).await.status().await.expect("answers").role == Role::Leader {
+                break node;
+            }
+        }
+    };
+    let leader = timeout(TEST_TIMEOUT, finding).await.expect("in time");
     gates[usize::from(leader.0)].shut(true);
     assert_eq!(send("b").await, Slot(1));
     let has_left = status.wait_for(|it| it.connected.is_some_and(|node| node != leader));

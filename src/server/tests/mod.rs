@@ -31,6 +31,11 @@ use crate::wire::client::Order;
 /// A time limit so generous that only a real hang exceeds it.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// An election timeout whose heartbeat interval, one second, outlasts the stalls of a busy machine.
+const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// A state machine that archives every command, and returns it as the answer.
 struct Echo;
 
@@ -68,6 +73,12 @@ impl TestServers {
         Self::with(members, true, |_| MemoryWal::default())
     }
 
+    /// Starts three members whose leader does not change, even on a busy machine.
+    fn with_stable_leader() -> Self {
+        let wal = |_| MemoryWal::default();
+        Self::launch("room", 3, LONG_ELECTION_TIMEOUT, true, wal, |_, _| None, || Echo)
+    }
+
     pub(super) fn with<W>(members: u16, allow_faults: bool, wal: impl Fn(NodeId) -> W) -> Self
     where
         W: Wal<Error: Sync> + Send + 'static,
@@ -86,12 +97,13 @@ impl TestServers {
     where
         W: Wal<Error: Sync> + Send + 'static,
     {
-        Self::launch(name, members, allow_faults, wal, tls, || Echo)
+        Self::launch(name, members, ELECTION_TIMEOUT, allow_faults, wal, tls, || Echo)
     }
 
     fn launch<W, M>(
         name: &str,
         members: u16,
+        election: Duration,
         allow_faults: bool,
         wal: impl Fn(NodeId) -> W,
         tls: impl Fn(&Cluster, NodeId) -> Option<Tls>,
@@ -109,7 +121,6 @@ impl TestServers {
             witness: false,
         };
         let nodes = (0..).zip(&listeners).map(member).collect();
-        let election = Duration::from_millis(400);
         let (name, service) = (name.to_owned(), Service::Chat);
         let cluster = Cluster { name, service, election, nodes };
         let mut running = Self { cluster, tls: Vec::new(), stops: Vec::new(), servers: Vec::new() };
@@ -139,7 +150,8 @@ impl TestServers {
         members: u16,
         machine: impl Fn() -> M,
     ) -> Self {
-        Self::launch("room", members, false, |_| MemoryWal::default(), |_, _| None, machine)
+        let wal = |_| MemoryWal::default();
+        Self::launch("room", members, ELECTION_TIMEOUT, false, wal, |_, _| None, machine)
     }
 
     pub(super) async fn probe(&self, node: NodeId) -> Probe {
@@ -159,7 +171,7 @@ impl TestServers {
 
 #[tokio::test]
 async fn requests_are_applied_once_and_in_order_on_every_node() {
-    let running = TestServers::start(3);
+    let running = TestServers::with_stable_leader();
     let client = Client::open(&running.cluster, ClientId(7));
     let mut pages = client.subscribe(Slot(0)).await.expect("open");
     let mut tickets = Vec::new();
@@ -210,15 +222,15 @@ async fn a_hole_that_was_ordered_shows_and_is_healed_when_asked() {
 /// Fails if a server that leads just stops, so that the others must elect a leader.
 #[tokio::test]
 async fn a_leader_that_stops_hands_over_first() {
-    let mut running = TestServers::start(3);
+    let mut running = TestServers::with_stable_leader();
     let client = Client::open(&running.cluster, ClientId(7));
     let send = async || {
         let ticket = client.submit(Bytes::from_static(b"a")).await.expect("open");
         ticket.reply().await.expect("answered")
     };
     send().await;
-    // After this pause, all members have answered a heartbeat.
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    // The leader skips a member that has not answered a recent heartbeat.
+    tokio::time::sleep(LONG_ELECTION_TIMEOUT / 2).await;
     let leader = client.status().borrow().leader.expect("it has answered");
     let before =
         running.probe(leader).await.status().await.expect("answers").ballot.expect("leads");

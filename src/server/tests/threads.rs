@@ -49,7 +49,15 @@ impl StateMachine for ThreadReporter {
 async fn the_loop_returns_to_the_first_thread() {
     let is_slow = Arc::new(AtomicBool::new(false));
     let wal = |_| SlowOnce(Arc::clone(&is_slow));
-    let running = TestServers::launch("room", 1, false, wal, |_, _| None, || ThreadReporter);
+    let running = TestServers::launch(
+        "room",
+        1,
+        ELECTION_TIMEOUT,
+        false,
+        wal,
+        |_, _| None,
+        || ThreadReporter,
+    );
     let client = Client::open(&running.cluster, ClientId(7));
     let thread = async || {
         let ticket = client.submit(Bytes::new()).await.expect("open");
