@@ -59,14 +59,16 @@ impl Process {
     /// Stops the process, and waits until each of its threads has left its last system call.
     pub(crate) async fn pause(self) -> Result<(), Failed> {
         self.signal(Signal::STOP);
-        until("all threads have stopped", async || {
-            let mut threads = fs::read_dir(self.folder().join("task"))?.flatten();
-            Ok(threads.all(|thread| {
-                let id = thread.file_name().to_string_lossy().parse().ok();
-                id.and_then(Process::of).is_some_and(Process::is_stopped)
-            }))
+        until("all threads have stopped", async || Ok(self.are_all_threads_stopped())).await
+    }
+
+    /// Returns whether a SIGSTOP has taken full effect. Until then, some threads continue to run.
+    pub(super) fn are_all_threads_stopped(self) -> bool {
+        let Ok(threads) = fs::read_dir(self.folder().join("task")) else { return false };
+        threads.flatten().all(|thread| {
+            let id = thread.file_name().to_string_lossy().parse().ok();
+            id.and_then(Process::of).is_some_and(Process::is_stopped)
         })
-        .await
     }
 
     pub(crate) fn descendants(self) -> Vec<Process> {

@@ -13,7 +13,7 @@ use std::fs::File;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indelible::cluster::{Cluster, Service};
 use indelible::paxos::NodeId;
@@ -22,6 +22,7 @@ use indelible::tools::local::{LocalCluster, Options, Place};
 use libtest_mimic::{Failed, Trial};
 
 use super::certificates::{self, Certificates};
+use super::processes::Process;
 use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, isolation, test, until};
 
 /// The number of log lines that a failure quotes.
@@ -392,6 +393,17 @@ impl TestCluster {
         let what = format!("the node logs {text:?}");
         let logged = until(&what, async || Ok(self.log(node).contains(text))).await;
         logged.map_err(|failed| self.with_log(node, &failed))
+    }
+
+    /// Like [`LocalCluster::stop`], but returns only when the node can no longer send a message.
+    pub(crate) fn stop(&mut self, node: NodeId) {
+        LocalCluster::stop(self, node);
+        let Some(process) = self.process_id(node).and_then(Process::of) else { return };
+        let deadline = Instant::now() + TIMEOUT;
+        while process.is_alive() && !process.are_all_threads_stopped() {
+            assert!(Instant::now() < deadline, "node {} still runs after SIGSTOP", node.0);
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Stops a node with SIGTERM, and checks that it exits with status 0.
