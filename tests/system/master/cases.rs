@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{entries, master};
-
-/// A timeout that only a hanging case reaches.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::{entries, master, scale};
 
 /// The minimum number of cases. A smaller number means that the folder was not found.
 const CASES_MIN: usize = 45;
@@ -37,12 +34,17 @@ fn cases() -> Vec<PathBuf> {
     found
 }
 
+/// Returns a timeout that only a hanging case reaches, even on a busy machine.
+fn timeout() -> Duration {
+    Duration::from_secs(if scale::is_optimized() { 60 } else { 300 })
+}
+
 fn check(path: &Path) -> Result<(), Failed> {
     let input = std::fs::read(path)?;
     let wanted = std::fs::read(path.with_extension("sol"))?;
     // The last line of a script may lack its line end, so this test always removes it.
     let input = input.strip_suffix(b"\n").unwrap_or(&input);
-    let answer = master::script(input, TIMEOUT)?.output;
+    let answer = master::script(input, timeout())?.output;
     if answer == wanted { Ok(()) } else { Err(difference(&wanted, &answer).into()) }
 }
 

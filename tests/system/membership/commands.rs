@@ -104,7 +104,9 @@ async fn remove_leader() -> Result<(), Failed> {
 /// Fails if a join that cannot work leaves a store or a learner behind, if a node does not go on
 /// after it was killed, or if a removed one does.
 async fn join() -> Result<(), Failed> {
-    let cluster = TestCluster::running(3, &PACE).await?;
+    // On a busy machine, unoptimized nodes miss the default timeout, and elections delay the join.
+    let election = Duration::from_secs(3);
+    let cluster = TestCluster::running_as(3, &PACE, |file| Cluster { election, ..file }).await?;
     let (new, ports) = (NodeId(3), Ports::reserve(1)?);
     let (address, taken) = (isolation::address(ports.port(0)), cluster.address(NodeId(1)));
     let cases = [
