@@ -436,6 +436,15 @@ fn every_path_that_0_7_has_added_can_be_imported() {
     { use indelible::paxos::message::ForkProbe; }
 }
 
+/// Fails to compile if an item of release 0.9.0 is renamed, moved or made private without an alias.
+#[test]
+#[rustfmt::skip]
+#[allow(unused_imports)]
+fn every_path_that_0_9_has_added_can_be_imported() {
+    { use indelible::services::kv::{Change, Condition, Error, KeyValue, KvClient, VALUE_BYTES_MAX,
+        Watch}; }
+}
+
 /// Fails to compile if a new private field takes away an auto trait that the release had.
 #[test]
 fn the_archive_may_cross_a_panic_boundary() {

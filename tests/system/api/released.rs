@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::clients::PYTHON;
 use super::gaps::cut;
-use super::http_client::ApiGateway;
+use super::http_client::{ApiGateway, Http};
 use super::python::Installed;
 use super::running;
 use crate::support::need::Need;
@@ -38,7 +38,7 @@ pub(super) fn tests() -> Vec<Trial> {
     }
     for release in released::since("0.8.0") {
         let name = format!("api::released::the_python_client_of_{}_works", release.label());
-        let run = move || python_programs(release, Some(release.fixture("python/client")));
+        let run = move || python_programs(release, Some(release.python_client()));
         tests.push(test_if(&name, &[Need::Program(PYTHON)], run));
     }
     tests
@@ -53,6 +53,8 @@ async fn python_programs(
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
+    // Python would ignore a missing archive, and import today's client.
+    assert!(released_client.as_ref().is_none_or(|path| path.is_file()), "{released_client:?}");
     let client = Installed::in_folder_of(&cluster)?;
     let program = |name: &str, arguments: &[&str]| {
         let mut python = client.python("-B");
@@ -134,11 +136,15 @@ async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
     if !recorded["topics"].is_null() {
         assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], recorded["topics"]);
         // From 0.5.0 on, a kept event from below the cut comes first.
-        let events = ["kept", "events"].iter().filter_map(|part| recorded[part].as_array());
-        let events: Vec<&Value> = events.flatten().collect();
+        let parts = [&recorded["kept"], &recorded["events"], &recorded["keys"]["history"]];
+        let events: Vec<&Value> = parts.into_iter().filter_map(Value::as_array).flatten().collect();
         assert_eq!(json!(http.read_all("/v1/topics/*/events", None, 50).await?), json!(events));
         http.call("GET /v1/lines?from=0").await?.fails("410 gone");
         cluster.command("retention").run()?.prints(0, "--max-bytes 10GB")?;
+    }
+    // Releases have keys from 0.9.0 on.
+    if !recorded["keys"].is_null() {
+        check_keys(&cluster, http, &recorded["keys"]).await?;
     }
     assert_eq!(http.call("GET /v1/polls/1").await?.ok(), recorded["closed poll"][1]);
     assert_eq!(http.call("GET /v1/polls/2").await?.ok(), recorded["open poll"][1]);
@@ -158,4 +164,26 @@ async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
         cluster.shut_down(node).await?;
     }
     cluster.command("audit node-0 node-1 node-2").run()?.success().map(drop)
+}
+
+/// Fails if the API or `indelible kv` returns anything other than the release did for its keys.
+async fn check_keys(cluster: &TestCluster, http: &Http, recorded: &Value) -> Result<(), Failed> {
+    let values = [
+        ("app/db/host", "db1"),
+        ("app/empty", ""),
+        ("app/text", "1.10\r\n\n"),
+        ("app/from-cli", "grüße"),
+        ("app/json", r#"{"n": 100000000000000000000}"#),
+    ];
+    let mut lines = vec!["kv list app/".to_owned(), "kv list app/ --json".to_owned()];
+    for (key, value) in values {
+        assert_eq!(http.call(&format!("GET /v1/kv/{key}")).await?.expect(200)?, value);
+        lines.extend([format!("kv get {key}"), format!("kv get {key} --json")]);
+    }
+    for (line, shown) in lines.iter().zip(recorded["cli"].as_array().ok_or("no output")?) {
+        // The recording has normalized the newlines.
+        let output = cluster.command(line).run()?.success()?.replace("\r\n", "\n");
+        assert_eq!(json!([0, output]), *shown, "{line}");
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use indelible::tools::local::ports::Ports;
 use indelible::{Client, Cluster, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{TIMEOUT, data, history, test};
+use crate::support::{TIMEOUT, TestCluster, data, history, options, test};
 
 /// Returns one test for each released program.
 pub(crate) fn tests() -> Vec<Trial> {
@@ -49,6 +49,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             )
         }),
         test("releases::programs::the_bank_example_of_0_8_survives_a_restart", bank),
+        test("releases::programs::the_kv_client_of_0_9_runs", kv_client),
     ]
 }
 
@@ -73,6 +74,8 @@ macro_rules! program {
 program!(counter, "../../released/0.1.0/api/counter.rs");
 program!(lock, "../../released/0.1.0/api/lock.rs");
 program!(shapes, "../../released/0.2.0/api/shapes.rs");
+// In this file, the module comment became an ordinary comment, because `include!` rejects it.
+program!(kv_client_0_9, "../../released/0.9.0/api/kv_client.rs");
 
 #[rustfmt::skip]
 #[path = "../../released/0.2.0/api/kv_example.rs"]
@@ -90,6 +93,7 @@ pub(crate) mod kv_0_3;
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 pub(super) mod kv_0_4;
 
+// Release 0.9.0 has the same two examples.
 #[rustfmt::skip]
 #[path = "../../released/0.8.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
@@ -99,6 +103,17 @@ mod kv_0_8;
 #[path = "../../released/0.8.0/api/bank.rs"]
 #[allow(unused, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 mod bank_0_8;
+
+async fn kv_client() -> Result<(), Failed> {
+    let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
+    cluster.up().await?;
+    // The program reads the cluster file that the first argument of its process names. Each test
+    // has its own process, so this test can change the working directory.
+    let argument = std::env::args().nth(1).ok_or("the process of a test has arguments")?;
+    std::fs::copy(cluster.cluster_file(), cluster.path(&argument))?;
+    std::env::set_current_dir(cluster.folder())?;
+    finished(&tokio::task::spawn_blocking(kv_client_0_9::run).await?)
+}
 
 /// Fails if the example's node no longer starts, or loses a deposit at a restart.
 async fn bank() -> Result<(), Failed> {

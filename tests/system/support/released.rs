@@ -54,6 +54,11 @@ impl Release {
     pub(crate) fn fixture(&self, name: &str) -> PathBuf {
         fixtures(self.version).join(name)
     }
+
+    /// Returns the archive of the release's Python client, from which Python can import it.
+    pub(crate) fn python_client(&self) -> PathBuf {
+        Path::new(ROOT).join(format!("tests/fixtures/python-client-{}.zip", self.version))
+    }
 }
 
 /// Returns all releases, oldest first.
