@@ -22,11 +22,13 @@ use manual::{DEPLOY, LOCKS, RUNNING, block, commands};
 
 pub(super) const NAME: &str = "systemd::the_recipes_work_as_printed";
 
+pub(super) const DOWNGRADE: &str = "systemd::an_unpinned_member_can_downgrade_to_0_5";
+
 /// The flags with which root reaches the cluster as a client.
 const CLIENT: &str = "-f /etc/indelible/cluster.toml --certs certs/client-ann";
 
 /// Returns what a scenario needs beside network namespaces.
-pub(super) fn needs(name: &str) -> &'static [Need] {
+pub(super) fn needs(name: &str) -> Vec<Need> {
     const NEEDS: &[Need] = &[
         Need::Container,
         Need::Program("useradd"),
@@ -35,13 +37,18 @@ pub(super) fn needs(name: &str) -> &'static [Need] {
         Need::Program("curl"),
         Need::Program("openssl"),
     ];
-    if [NAME, deployment::NAME].contains(&name) { NEEDS } else { &[] }
+    match name {
+        NAME | deployment::NAME => NEEDS.to_vec(),
+        DOWNGRADE => [NEEDS, &[Need::Released(released::release("0.5.0"))]].concat(),
+        _ => Vec::new(),
+    }
 }
 
 pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
     let data = data.to_owned();
     match name {
         NAME => Some(Box::pin(async move { recipes(&data.join("work")).await })),
+        DOWNGRADE => Some(Box::pin(async move { downgrade(&data.join("work")).await })),
         deployment::NAME => Some(Box::pin(async move { deployment::run(&data).await })),
         _ => None,
     }
@@ -54,8 +61,8 @@ fn link_repository(directory: &Path) -> Result<(), Failed> {
     Ok(symlink(Path::new(ROOT).join("packaging"), directory.join("packaging"))?)
 }
 
-async fn recipes(work: &Path) -> Result<(), Failed> {
-    let hosts = Hosts::make(4)?;
+/// Installs a cluster of three members, and prepares each further host as a spare machine.
+fn set_up(hosts: &Hosts, work: &Path) -> Result<Vec<Machine>, Failed> {
     link_repository(work)?;
     set_mode(work, 0o700)?;
     fs::write(work.join("room.toml"), cluster_file("room", |_| String::new()))?;
@@ -74,6 +81,12 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     for machine in &machines {
         install(machine)?;
     }
+    Ok(machines)
+}
+
+async fn recipes(work: &Path) -> Result<(), Failed> {
+    let hosts = Hosts::make(4)?;
+    let machines = set_up(&hosts, work)?;
     let first_id = pin(&machines[..3])?;
     say(&machines[0], "first").await?;
     changes_nothing(&machines[0], &INSTALLATION.map(|text| block(DEPLOY, text)).concat())?;
@@ -84,7 +97,6 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     membership(&machines).await?;
     restore(&machines, &first_id).await?;
     other_disk(&machines[1]).await?;
-    downgrade(&machines[2]).await?;
     empty_stores(&machines[..3]).await
 }
 
@@ -319,11 +331,13 @@ fn suggested_flag(advice: &str) -> Result<String, Failed> {
 }
 
 /// Fails if release 0.5.0 refuses the cluster file after the pin is removed.
-async fn downgrade(machine: &Machine) -> Result<(), Failed> {
+async fn downgrade(work: &Path) -> Result<(), Failed> {
     let release = released::release("0.5.0");
-    if !release.is_built() {
-        return Ok(());
-    }
+    let hosts = Hosts::make(3)?;
+    let machines = set_up(&hosts, work)?;
+    pin(&machines)?;
+    let machine = &machines[2];
+    say(machine, "first").await?;
     machine.run("sed -i /^cluster_id/d /etc/indelible/cluster.toml")?;
     let install = |program| format!("install -m 755 {program} /usr/bin/indelible");
     machine
