@@ -61,6 +61,7 @@ use crate::rsm::{ArchiveStore, Guard, SnapshotStore, StateMachine};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Store};
 use crate::wire::drop::{Dropper, Loss};
+use connection::budgets::ClientBudgets;
 use connection::limits::ConnectionLimits;
 use connection::refusals::Refusals;
 use connection::registry::Connections;
@@ -132,8 +133,9 @@ struct Shared {
     allow_faults: bool,
     /// Whether this node is a witness, which has no archive for clients.
     is_witness: bool,
-    /// The queue for jobs of clients.
+    /// The queue for jobs of clients, with their common budget.
     jobs: JobQueue,
+    budgets: ClientBudgets,
     /// The queue for messages of peers.
     peer_jobs: JobQueue,
     progress: Progress,

@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::alerts::AlertWatch;
 use super::connection::accept::accept_all;
+use super::connection::budgets::ClientBudgets;
 use super::connection::bulk_sender::BulkSender;
 use super::connection::limits::ConnectionLimits;
 use super::connection::registry::Connections;
@@ -185,6 +186,7 @@ impl Running {
             book,
             allow_faults: options.allow_faults,
             is_witness: config.is_witness(),
+            budgets: ClientBudgets::new(&jobs),
             jobs,
             peer_jobs,
             progress,

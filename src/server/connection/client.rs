@@ -110,6 +110,7 @@ type Stream = FramedRead<Chain<Cursor<Bytes>, ReadHalf>, LengthDelimitedCodec>;
 ///
 /// Describes the client's protocol violation.
 async fn read_requests(mut stream: Stream, mut handler: RequestHandler) -> Result<(), String> {
+    let mut budgets = handler.shared.budgets.clone();
     while let Some(bytes) = stream.next().await {
         // A client that does not read its answers must not fill the node's memory with them.
         handler.replies.wait_for_window().await;
@@ -126,7 +127,8 @@ async fn read_requests(mut stream: Stream, mut handler: RequestHandler) -> Resul
             return Err("received a request whose client ID differs from the one in the handshake"
                 .to_owned());
         }
-        if handler.handle(message, bytes.len()).await.is_none() {
+        let jobs = budgets.choose(&message, bytes.len());
+        if handler.handle(message, bytes.len(), jobs).await.is_none() {
             return Ok(());
         }
     }

@@ -2,14 +2,15 @@
 //!
 //! `accept` takes each connection within the `limits`, and `authentication` checks its certificate.
 //! `refusals` counts and logs refused connections. `client` serves one client, `requests` handles
-//! each of its messages, and `registry` lists all clients. Replies go through a `reply_queue`; the
-//! `bulk_sender` writes large batches.
+//! each of its messages within the `budgets`, and `registry` lists all clients. Replies go through
+//! a `reply_queue`; the `bulk_sender` writes large batches.
 //! `subscription` streams the archive to one client, and `shared_pages` caches pages for all.
 //! `download` serves a snapshot or a long entry in parts. `multiplexed` tracks the other sessions
 //! that a client makes calls for.
 
 pub(super) mod accept;
 pub(super) mod authentication;
+pub(super) mod budgets;
 pub(super) mod bulk_sender;
 pub(super) mod client;
 mod download;

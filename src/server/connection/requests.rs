@@ -2,9 +2,8 @@
 //! checks the client's right, does the work, and builds the answer.
 //!
 //! An admin request reaches the node as a closure, through
-//! [`JobQueue::call`](crate::server::event_loop::jobs::JobQueue::call). It needs a [`Job`] of its
-//! own only if it uses other state of the event loop, as a change of the members does to wait for
-//! its decision.
+//! [`JobQueue::call`]. It needs a [`Job`] of its own only if it uses other state of the event loop,
+//! as a change of the members does to wait for its decision.
 //!
 //! The next message is read only after an admin request is answered, so these answers keep the
 //! order of their requests. A client relies on that order to detect a lost answer.
@@ -23,7 +22,7 @@ use super::reply_queue::ReplyQueue;
 use crate::node::{Event, NodeInput};
 use crate::paxos::{Change, ClientId, Digest, Members, Request, RequestNumber, Slot};
 use crate::rsm::call::Call;
-use crate::server::event_loop::jobs::{Job, PageFilter};
+use crate::server::event_loop::jobs::{Job, JobQueue, PageFilter};
 use crate::server::event_loop::watches::Watch;
 use crate::server::membership::reconfiguration::current_members;
 use crate::server::{Shared, alerts};
@@ -58,15 +57,20 @@ enum Action {
 }
 
 impl RequestHandler {
-    /// Handles one message, which arrived in a frame of this size.
-    pub(super) async fn handle(&mut self, message: ToNode, bytes: usize) -> Option<()> {
-        match self.dispatch(message, bytes).await? {
+    /// Handles one message, which arrived in a frame of this size. `jobs` has its budget.
+    pub(super) async fn handle(
+        &mut self,
+        message: ToNode,
+        bytes: usize,
+        jobs: &JobQueue,
+    ) -> Option<()> {
+        match self.dispatch(message, bytes, jobs).await? {
             Action::Forward(input) => {
-                self.shared.jobs.push(Job::Client(input, self.replies.clone()), bytes).await
+                jobs.push(Job::Client(input, self.replies.clone()), bytes).await
             }
             Action::ForwardFor(session, input) => {
                 let replies = self.multiplexed.on_call(session, &self.replies, Instant::now());
-                self.shared.jobs.push(Job::Client(input, replies), bytes).await
+                jobs.push(Job::Client(input, replies), bytes).await
             }
             Action::Answer(answer) => self.replies.send(&answer).then_some(()),
             Action::Subscribe(from, filter) => self.subscribe.send((from, filter)).await.ok(),
@@ -76,9 +80,8 @@ impl RequestHandler {
 
     /// Checks the right for a message, and does its work. An arm without a check is open to every
     /// client.
-    async fn dispatch(&mut self, message: ToNode, bytes: usize) -> Option<Action> {
+    async fn dispatch(&mut self, message: ToNode, bytes: usize, jobs: &JobQueue) -> Option<Action> {
         let client = self.client;
-        let jobs = &self.shared.jobs;
         let action = match message {
             ToNode::Request(request) => self.guard(request, |it| Event::Request(it).into()),
             ToNode::Post(request) => self.guard(request, |it| Event::Post(it).into()),

@@ -2,7 +2,8 @@
 //!
 //! All jobs share one FIFO queue. Clients and peers have separate byte budgets, so that many
 //! clients cannot block the peers. While a budget is used up, the server stops reading the sockets
-//! that use it, which slows down the senders.
+//! that use it, which slows down the senders. Small reads and lease messages of clients have
+//! further budgets; see `connection::budgets`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::server::erased::ServerNode;
 use crate::server::transport::incoming::Sink;
 use crate::wire::client::{Alert, NoChange, Order};
 
-/// The maximum size of waiting client jobs in bytes. Heartbeats and lease renewals queue behind
+/// The size of the clients' common budget in bytes. Heartbeats and lease renewals queue behind
 /// these jobs, so even a node with little CPU time must handle them within an election timeout.
 /// A larger job takes the whole budget.
 const CLIENTS_BYTES_MAX: usize = 512 << 10;
@@ -28,7 +29,7 @@ const CLIENTS_BYTES_MAX: usize = 512 << 10;
 const PEERS_BYTES_MAX: usize = 16 << 20;
 
 /// The minimum number of bytes that each job takes from its budget.
-const JOB_BYTES: usize = 1 << 10;
+pub(crate) const JOB_BYTES: usize = 1 << 10;
 
 /// The interval at which a reader asks again for a damaged page.
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -127,16 +128,21 @@ pub(crate) struct JobQueue {
 /// timed queue records when each job arrives.
 pub(crate) fn queue(is_timed: bool) -> (JobQueue, JobQueue, mpsc::UnboundedReceiver<QueuedJob>) {
     let (queue, inbox) = mpsc::unbounded_channel();
-    let sender = |bytes_max| JobQueue {
-        queue: queue.clone(),
-        budget: Arc::new(Semaphore::new(bytes_max)),
-        bytes_max,
-        is_timed,
-    };
-    (sender(CLIENTS_BYTES_MAX), sender(PEERS_BYTES_MAX), inbox)
+    let clients = JobQueue::new(queue, CLIENTS_BYTES_MAX, is_timed);
+    let peers = clients.with_own_budget(PEERS_BYTES_MAX);
+    (clients, peers, inbox)
 }
 
 impl JobQueue {
+    fn new(queue: mpsc::UnboundedSender<QueuedJob>, bytes_max: usize, is_timed: bool) -> JobQueue {
+        JobQueue { queue, budget: Arc::new(Semaphore::new(bytes_max)), bytes_max, is_timed }
+    }
+
+    /// Returns a sender into the same queue, with a separate budget of this size.
+    pub(crate) fn with_own_budget(&self, bytes_max: usize) -> JobQueue {
+        JobQueue::new(self.queue.clone(), bytes_max, self.is_timed)
+    }
+
     /// Queues a job of this size when the budget allows it. Returns `None` if the node has stopped.
     pub(crate) async fn push(&self, job: Job, bytes: usize) -> Option<()> {
         let arrived = self.is_timed.then(Instant::now);

@@ -1,5 +1,7 @@
 //! A benchmark of nodes with a CPU limit, under more load than they can serve.
 
+mod gateway;
+
 use std::process::Stdio;
 
 use indelible::cluster::Cluster;
@@ -17,7 +19,7 @@ const CLIENTS_AT_CAPACITY: u32 = 4;
 const LOCK_HOLDERS: usize = 3;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![Trial::bench("consensus::overload::writers_beside_lock_holders", |is_test| {
+    let native = Trial::bench("consensus::overload::writers_beside_lock_holders", |is_test| {
         if is_test {
             // Only checks that the benchmark runs, because its results depend on the machine.
             return block_on(measure(1000, &[1], 1)).map(|()| None);
@@ -26,7 +28,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             block_on(measure(millicores, &[1, 4, 10], 20))?;
         }
         Ok(Some(Measurement { avg: 0, variance: 0 }))
-    })]
+    });
+    vec![native, gateway::trial()]
 }
 
 /// Prints the throughput, the step-downs and the lost locks at each multiple of the capacity.
@@ -45,12 +48,7 @@ async fn measure(millicores: u32, loads: &[u32], seconds: u32) -> Result<(), Fai
         let step_downs_before = step_downs(&cluster);
         let clients = load * CLIENTS_AT_CAPACITY;
         let flags = format!("--size=256 --depth=256 --clients={clients} --seconds={seconds}");
-        let bench = cluster.command(&format!("bench --json {flags}")).run()?;
-        let rate = match bench.status {
-            // No write was acknowledged in time.
-            exit::UNAVAILABLE => 0.0,
-            _ => bench.json()["rate"].as_f64().ok_or(bench.err)?,
-        };
+        let rate = write_rate(&cluster, &flags).await?;
         peak = peak.max(rate);
         holders.retain_mut(Child::is_alive);
         eprintln!(
@@ -68,6 +66,16 @@ async fn measure(millicores: u32, loads: &[u32], seconds: u32) -> Result<(), Fai
     Ok(())
 }
 
+/// Runs `indelible bench` with these flags, and returns its writes per second.
+async fn write_rate(cluster: &TestCluster, flags: &str) -> Result<f64, Failed> {
+    let bench = cluster.command(&format!("bench --json {flags}")).run_async().await?;
+    match bench.status {
+        // No write was acknowledged in time.
+        exit::UNAVAILABLE => Ok(0.0),
+        _ => Ok(bench.json()["rate"].as_f64().ok_or(bench.err)?),
+    }
+}
+
 /// Starts a process that holds a lock with the default time to live, and exits if it loses it.
 async fn hold(cluster: &TestCluster, name: &str) -> Result<Child, Failed> {
     let mut lock = cluster.command(&format!("lock {name}"));
@@ -78,5 +86,6 @@ async fn hold(cluster: &TestCluster, name: &str) -> Result<Child, Failed> {
 }
 
 fn step_downs(cluster: &TestCluster) -> usize {
-    NODES.iter().map(|node| cluster.log(*node).matches("stepped down as leader").count()).sum()
+    let logs = cluster.cluster().nodes.iter().map(|member| cluster.log(member.id));
+    logs.map(|log| log.matches("stepped down as leader").count()).sum()
 }
