@@ -154,6 +154,12 @@ impl<'a> Folder<'a> {
         members
     }
 
+    /// Returns all names in a member's certificate, or `None` if it has no readable certificate.
+    pub(crate) fn member_names(&self, node: NodeId) -> Option<Vec<String>> {
+        let path = self.path.join(format!("node-{}/node.crt", node.0));
+        read_chain(&path).ok().map(|(certificate, _)| certificate.names())
+    }
+
     /// Returns the clients that do not trust this authority, or whose certificate needs renewal.
     pub(crate) fn outdated_clients(&self) -> Vec<String> {
         let mut clients = self.owners("client-");

@@ -1,6 +1,7 @@
 //! `indelible certs`: issues the certificates of members and clients.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -11,7 +12,7 @@ use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::shell::quote_os;
 use crate::cli::write_line;
-use crate::cluster::{Access, Cluster, is_name};
+use crate::cluster::{self, Access, Cluster, is_name};
 use crate::net::tls::{Certificate, Expiry, describe_expiry};
 use crate::paxos::NodeId;
 use crate::text::terminal::harmless;
@@ -95,7 +96,8 @@ struct ClientArgs {
 ///
 /// Without -f, CLUSTER is the name of the cluster for which the CA was created. A restored cluster
 /// has a different name, so it needs -f. INDELIBLE_CLUSTER_FILE works like -f, but is ignored with
-/// a warning if its file is unusable or describes an unrelated cluster.
+/// a warning if its file is missing or describes an unrelated cluster. In that case, the command
+/// fails rather than replace a certificate that has a different name.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -225,12 +227,17 @@ fn nodes(args: &NodeArgs, file_source: Option<ValueSource>) -> Result<(), Failur
         Some(file) => match names_by_file(&folder, file, &args.ids) {
             Ok(names) => names,
             // The shell may export the variable for a cluster that has nothing to do with this CA.
-            Err(error) if file_source == Some(ValueSource::EnvVariable) => {
+            Err(error @ (FileError::Missing(_) | FileError::Mismatch(_)))
+                if file_source == Some(ValueSource::EnvVariable) =>
+            {
                 let line = format!("ignoring INDELIBLE_CLUSTER_FILE={}: {error}", file.display());
                 tracing::warn!("{}", harmless(line.as_bytes()));
-                names_by_authority(&folder, &args.ids)?
+                let names = names_by_authority(&folder, &args.ids)?;
+                // The path may be a typo for a file in which these members have other names.
+                check_keeps_names(&folder, &args.ids, &names)?;
+                names
             }
-            Err(FileError::Unusable(failure)) => return Err(failure),
+            Err(FileError::Missing(failure) | FileError::Unusable(failure)) => return Err(failure),
             Err(FileError::Mismatch(error)) => return Err(error.into()),
         },
         None => names_by_authority(&folder, &args.ids)?,
@@ -244,17 +251,29 @@ fn nodes(args: &NodeArgs, file_source: Option<ValueSource>) -> Result<(), Failur
 #[derive(Debug, thiserror::Error)]
 enum FileError {
     #[error("{0}")]
+    Missing(Failure),
+    #[error("{0}")]
     Unusable(Failure),
     /// Not yet a `Failure`, whose advice to create a new CA would be wrong for an ignored file.
     #[error(transparent)]
     Mismatch(#[from] Error),
 }
 
+impl From<cluster::Error> for FileError {
+    fn from(error: cluster::Error) -> FileError {
+        match &error {
+            cluster::Error::Io { error: cause, .. } if cause.kind() == io::ErrorKind::NotFound => {
+                FileError::Missing(error.into())
+            }
+            _ => FileError::Unusable(error.into()),
+        }
+    }
+}
+
 /// Returns the names that the members of the cluster in `file` expect of the nodes with these ids.
 fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<String>, FileError> {
-    let unusable = |error| FileError::Unusable(Failure::from(error));
-    let (cluster, _id) = Cluster::read_with_id(file).map_err(unusable)?;
-    let access = Access::read(file).map_err(unusable)?;
+    let (cluster, _id) = Cluster::read_with_id(file)?;
+    let access = Access::read(file)?;
     folder.check_belongs_to(authority_name(&cluster), &member_names(&cluster, &access))?;
     let names = ids.iter().map(|id| access.name_of(NodeId(*id)).into());
     checked_names(names).map_err(FileError::Unusable)
@@ -268,6 +287,22 @@ fn names_by_authority(folder: &Folder<'_>, ids: &[u16]) -> Result<Vec<String>, F
         Failure::new(Status::Config, line)
     })?;
     checked_names(ids.iter().map(|id| format!("node-{id}.{cluster}")))
+}
+
+/// Fails if one of these nodes already has a certificate for a different name.
+fn check_keeps_names(folder: &Folder<'_>, ids: &[u16], names: &[String]) -> Result<(), Failure> {
+    for (id, name) in ids.iter().zip(names) {
+        let Some(existing) = folder.member_names(NodeId(*id)) else { continue };
+        if existing != [name.as_str()] {
+            let line = format!(
+                "node {id} already has a certificate for {:?}, which would be replaced by one for \
+                 {name:?}; pass the cluster file with -f",
+                existing.join(", ")
+            );
+            return Err(Failure::new(Status::Config, line));
+        }
+    }
+    Ok(())
 }
 
 fn checked_names(names: impl Iterator<Item = String>) -> Result<Vec<String>, Failure> {

@@ -17,7 +17,8 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("network::certificates::ca_rotation_covers_all_certificates", rotation),
         test("network::certificates::only_a_restored_cluster_shares_the_authority", restored),
-        test("network::certificates::certs_node_ignores_an_unusable_variable", file_in_variable),
+        test("network::certificates::certs_node_ignores_an_unrelated_variable", file_in_variable),
+        test("network::certificates::certs_node_keeps_a_certificate_after_a_typo", typos),
         test_if("network::certificates::ca_created_by_openssl_can_sign", OPENSSL, authorities),
         test_if("network::certificates::unusable_ca_changes_no_files", OPENSSL, useless),
         test_if("network::certificates::unsupported_files_are_explained", OPENSSL, unsupported),
@@ -100,8 +101,8 @@ async fn restored() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if an unusable file in `INDELIBLE_CLUSTER_FILE` stops `certs node` or is ignored silently,
-/// if the same file is ignored when passed with `-f`, or if a restored cluster's file is ignored.
+/// Fails if a missing or unrelated file in `INDELIBLE_CLUSTER_FILE` stops `certs node` or is ignored
+/// silently, if that file is ignored when passed with `-f`, or if a restored cluster's is ignored.
 async fn file_in_variable() -> Result<(), Failed> {
     let data = data()?;
     let folder = data.path();
@@ -109,12 +110,11 @@ async fn file_in_variable() -> Result<(), Failed> {
     let unrelated = "cluster = \"hall\"\n[[node]]\nid = 0\naddress = \"127.0.0.1:1\"\n";
     fs::write(folder.join("unrelated"), unrelated)?;
     fs::write(folder.join("restored"), format!("{unrelated}tls_name = \"node-0.room\"\n"))?;
-    fs::write(folder.join("invalid"), "not TOML")?;
     let issue = |file: &str, flags: &str| {
         let mut command = indelible(&format!("certs node 3 {flags}"));
         command.current_dir(folder).env("INDELIBLE_CLUSTER_FILE", file).run()
     };
-    for (file, status) in [("unrelated", CONFIG), ("invalid", CONFIG), ("missing", MISSING)] {
+    for (file, status) in [("unrelated", CONFIG), ("missing", MISSING)] {
         let warning = format!("ignoring INDELIBLE_CLUSTER_FILE={file}");
         let issued = issue(file, "")?.prints(0, "as node-3.room,")?.fails(0, &warning)?;
         assert!(!issued.err.contains("new CA"), "{issued:?}");
@@ -122,6 +122,32 @@ async fn file_in_variable() -> Result<(), Failed> {
     }
     assert_eq!(issue("restored", "")?.prints(0, "as node-3.hall,")?.err, "");
     Ok(())
+}
+
+/// Fails if `certs node` changes any file after a typo in the cluster file that the variable names,
+/// or if it renames a certificate while it ignores the variable.
+async fn typos() -> Result<(), Failed> {
+    let data = data()?;
+    let folder = data.path();
+    let node = "[[node]]\nid = 0\naddress = \"127.0.0.1:1\"\n";
+    let good = format!("cluster = \"room\"\n{node}tls_name = \"second-0.room\"\n");
+    fs::write(folder.join("good"), &good)?;
+    fs::write(folder.join("invalid"), format!("{good}[tls]\nadmins = [\"ops]\n"))?;
+    fs::write(folder.join("unrelated"), format!("cluster = \"hall\"\n{node}"))?;
+    fs::write(folder.join("renamed"), format!("cluster = \"room\"\n{node}"))?;
+    run(folder, "certs make -f good")?.success()?;
+    shell(folder, "cp -r certs before")?;
+    let issue = |file: &str, ids: &str| {
+        let mut command = indelible(&format!("certs node {ids}"));
+        command.current_dir(folder).env("INDELIBLE_CLUSTER_FILE", file).run()
+    };
+    issue("invalid", "2")?.fails(CONFIG, "cluster file invalid")?;
+    for file in ["missing", "unrelated"] {
+        let output = issue(file, "2 0")?.fails(CONFIG, "a certificate for \"second-0.room\"")?;
+        output.fails(CONFIG, "pass the cluster file with -f")?;
+    }
+    shell(folder, "diff -r certs before")?;
+    issue("missing", "0 -f renamed")?.prints(0, "as node-0.room,").map(drop)
 }
 
 /// Fails if `certs` reads only PKCS #8 keys, assumes the subject of its own authorities, or leaves
