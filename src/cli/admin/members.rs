@@ -105,8 +105,9 @@ fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(),
 async fn settled_id(Present { cluster, .. }: &Present) -> Result<ClusterId, Failure> {
     let answers = admin::ask_all(cluster, &cluster.nodes, ID_TIMEOUT, admin::status).await;
     let id = answers.iter().flatten().find_map(|(probe, _)| probe.affiliation().id.settled());
-    let line = "the cluster has no ID yet, so nothing was written. An ID is assigned once all \
-                members are running release 0.5.0 or later at the same time";
+    let line = "the cluster has no ID yet, so nothing was written. Usually, not all members are up \
+                yet: an ID is assigned once all members are running at the same time. If they are, \
+                check that none of them runs a release older than 0.5.0";
     id.ok_or_else(|| Failure::new(Status::Unavailable, line))
 }
 

@@ -1,6 +1,7 @@
 //! `indelible status`: the state of each member.
 
 mod alerts;
+mod holes;
 
 use serde_json::{Value, json};
 
@@ -21,10 +22,11 @@ use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. The lines below the table report the cluster ID, addresses that
-/// belong to other clusters, alerts and how to resolve them, the active service version (if there
-/// are several), and the progress of snapshot transfers. If any member has a certificate, the last
-/// line shows how many connections between members, and from clients, are encrypted.
+/// Prints a row for each member. The lines below the table report the cluster ID, holes in the
+/// members' logs, addresses that belong to other clusters, alerts and how to resolve them, the
+/// active service version (if there are several), and the progress of snapshot transfers. If any
+/// member has a certificate, the last line shows how many connections between members, and from
+/// clients, are encrypted.
 ///
 /// Exits with status 69 if fewer than a majority of the members respond. Otherwise the status is 0,
 /// or 1 if --check is set and there is an alert.
@@ -46,7 +48,7 @@ Columns:
   LEADER   current leader, or - if this member does not know of one
   DECIDED  all slots below this one are decided
   APPLIED  all slots below this one are applied to the state machine
-  HOLES    slots that the member is missing
+  HOLES    slots that the member is missing; 4..7 means slots 4, 5 and 6
   STATE    hash of the applied state; identical on members with the same APPLIED
   VERSION  release that the member runs
 
@@ -99,6 +101,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         let warnings: String = warnings.iter().map(|line| format!("\n{line}")).collect();
         to_table(&reports)
             + &cluster_id(&reports)
+            + &holes::lines(&reports)
             + &warnings
             + &versions(&reports)
             + &transfers(&reports)
@@ -179,9 +182,10 @@ const COLUMNS: [&str; 12] = [
     "HOLES", "STATE", "VERSION",
 ];
 
-/// The columns that a narrow terminal omits, least useful first.
+/// The columns that a narrow terminal omits, least useful first. `VERSION` is last, because an
+/// operator reads it at each step of an upgrade.
 const OPTIONAL_COLUMNS: [&str; 8] =
-    ["STATE", "BALLOT", "PRIMARY", "VERSION", "VIEW", "HOLES", "DECIDED", "LEADER"];
+    ["STATE", "BALLOT", "PRIMARY", "VIEW", "HOLES", "DECIDED", "LEADER", "VERSION"];
 
 fn to_table(reports: &[MemberReport]) -> String {
     let rows = reports.iter().map(|report| match &report.status {
@@ -220,7 +224,18 @@ fn to_narrow_table(reports: &[MemberReport], width: usize) -> String {
             row.remove(column);
         }
     }
-    table(&header, rows) + &errors
+    table(&header, rows) + &omission_line(COLUMNS.len() - header.len()) + &errors
+}
+
+/// Returns a line that reports the omitted columns, or an empty string if there are none.
+fn omission_line(omitted: usize) -> String {
+    match omitted {
+        0 => String::new(),
+        1 => "\n1 column was omitted to fit the terminal; pipe through `cat` to see it".to_owned(),
+        _ => format!(
+            "\n{omitted} columns were omitted to fit the terminal; pipe through `cat` to see them"
+        ),
+    }
 }
 
 fn fits(text: &str, width: usize) -> bool {

@@ -1,7 +1,9 @@
 //! Tests that the output of common commands is readable, and leads to a next step that works.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
+use std::process::Stdio;
 
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
@@ -10,13 +12,15 @@ use rustix::process::Signal;
 
 use super::local_command::start_with;
 use super::terminal::Terminal;
-use crate::support::{PROGRAM, Run, TestCluster, command, data, indelible, test};
+use crate::support::{PROGRAM, Run, TestCluster, command, data, indelible, test, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("cli::first_steps::suggested_commands_run_this_binary", suggestions),
         test("cli::first_steps::wrong_cluster_name_reports_the_flags_to_pass", cluster_name),
         test("cli::first_steps::status_fits_a_narrow_terminal", narrow_status),
+        test("cli::first_steps::status_describes_a_hole_in_words", hole),
+        test("cli::first_steps::pinning_the_id_too_early_reports_the_usual_cause", early_pin),
         test("cli::first_steps::terminal_chat_explains_how_to_leave", chat),
         Trial::test("cli::first_steps::simulation_ends_with_a_summary", simulation),
     ]
@@ -69,7 +73,8 @@ async fn cluster_name() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a row wraps, if an error is lost, or if a wide terminal or a pipe loses a column.
+/// Fails if a row wraps, if an error is lost, if `VERSION` is omitted before a different optional
+/// column, if an omission is not reported, or if a wide terminal or a pipe loses a column.
 async fn narrow_status() -> Result<(), Failed> {
     let mut cluster = TestCluster::running(3, &[]).await?;
     cluster.kill(NodeId(2));
@@ -79,15 +84,57 @@ async fn narrow_status() -> Result<(), Failed> {
         shell.wrap(&cluster.command("status --timeout 20s"));
         Terminal::start(shell)?.finish()
     };
-    for width in [50, 80] {
+    for (width, has_version) in [(45, false), (56, true), (80, true)] {
         let output = status(width, "")?;
         let table: Vec<&str> = output.lines().filter(|line| line.starts_with(' ')).collect();
         assert!(table.len() == 4 && table.iter().all(|row| row.len() <= width), "{output}");
         assert!(table[0].contains("ROLE") && output.contains("\nnode 2: "), "{output}");
+        assert_eq!(table[0].contains("VERSION"), has_version, "{output}");
+        assert_eq!(table[1].contains(env!("CARGO_PKG_VERSION")), has_version, "{output}");
+        let omitted = 12 - table[0].split_whitespace().count();
+        assert!(output.contains(&format!("\n{omitted} columns were omitted")), "{output}");
     }
     for output in [status(300, "")?, status(50, "| cat")?] {
         assert!(output.contains("STATE") && !output.contains("\nnode 2: "), "{output}");
+        assert!(!output.contains("omitted"), "{output}");
     }
+    Ok(())
+}
+
+/// Fails if the line names the end of the range, if the column changes, or if the line appears
+/// without a hole or in the output that scripts parse.
+async fn hole() -> Result<(), Failed> {
+    let cluster = TestCluster::chat_alone(1, &["--leave-slot-empty=1"]).await?;
+    cluster.expect_faults();
+    cluster.send("one\n")?;
+    let status = |flags: &str| cluster.command(&format!("status {flags}")).run()?.success();
+    assert!(!status("")?.contains("missing"));
+    let mut blocked = cluster.command("chat --wait 10m");
+    let mut blocked = blocked.stdin(Stdio::piped()).stdout(Stdio::null()).start()?;
+    blocked.stdin.take().ok_or("a pipe")?.write_all(b"two\n")?;
+    let table =
+        until("the hole", async || Ok(Some(status("")?).filter(|it| it.contains(" 1..2 "))));
+    let table = table.await?;
+    assert!(table.lines().any(|line| line == "node 0 is missing slot 1"), "{table}");
+    for flags in ["--json", "--holes"] {
+        assert!(!status(flags)?.contains("missing"), "{flags}");
+    }
+    Ok(())
+}
+
+/// Fails if the message blames an old release before it mentions the member that is not up.
+async fn early_pin() -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(3)?;
+    cluster.expect_faults();
+    for node in [NodeId(0), NodeId(1)] {
+        cluster.start(node)?;
+    }
+    let pin = || cluster.command("members --write=pinned.toml --with-id").run();
+    let error = async || Ok(Some(pin()?.err).filter(|it| it.contains("has no ID yet")));
+    let error = until("a majority responds", error).await?;
+    let (cause, _) = error.split_once("0.5.0").ok_or(&error)?;
+    assert!(cause.contains("not all members are up yet"), "{error}");
+    assert!(!cluster.path("pinned.toml").exists());
     Ok(())
 }
 
