@@ -191,6 +191,7 @@ impl<'a> Runner<'a> {
             cut = recovery.cut,
             bytes = recovery.bytes,
             took_ms = recovery.took.as_millis() as u64,
+            version = %env!("CARGO_PKG_VERSION"),
             "recovered"
         );
         if cluster.witnesses().contains(&node) && self.args.log_file.is_some() {

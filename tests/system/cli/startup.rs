@@ -25,8 +25,8 @@ pub(super) fn tests() -> Vec<Trial> {
     ]
 }
 
-/// Fails if `local` hides the reason, announces a cluster without a majority, or gives up on a
-/// cluster that has one.
+/// Fails if `local` hides the reason, announces a cluster without a majority, gives up on a
+/// cluster that has one, or keeps serving the API although no node has started.
 async fn failed_local() -> Result<(), Failed> {
     let (folder, ports) = (data()?, Ports::reserve(3)?);
     let line = format!("indelible local team --service all --port {}", ports.port(0));
@@ -41,7 +41,7 @@ async fn failed_local() -> Result<(), Failed> {
     let file = folder.path().join("team/cluster.toml");
     let original = fs::read_to_string(&file)?;
     fs::write(&file, original.replace("\"all\"", "\"lock\""))?;
-    for flags in ["", "--log-format json"] {
+    for flags in ["", "--log-format json", "--api 127.0.0.1:0"] {
         let output = local(flags).run_async().await?.fails(exit::UNAVAILABLE, "`all` service")?;
         assert!(output.out.lines().all(|line| line.contains(" is process ")), "{output:?}");
     }
@@ -58,8 +58,8 @@ async fn failed_local() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a count is wrong, if the node claims to be ready before it has caught up, or if the
-/// report appears in a log file.
+/// Fails if a count is wrong, if the node claims to be ready before it has caught up, if the
+/// report appears in a log file, or if the log's own line about the recovery lacks the version.
 async fn recovery() -> Result<(), Failed> {
     const NODE: NodeId = NodeId(2);
     let mut cluster = TestCluster::chat_alone(3, &[]).await?;
@@ -81,6 +81,9 @@ async fn recovery() -> Result<(), Failed> {
     assert_eq!(number_after("Node 2 recovered "), stored, "{report}");
     assert!(number_after("Node 2 fetched ") >= 20, "{report}");
     assert!(!cluster.log(NodeId(0)).contains("Node 0 "));
+    let log = cluster.log(NodeId(0));
+    let line = log.lines().find(|line| line.contains(" recovered node=0 ")).ok_or(&log)?;
+    assert!(line.ends_with(concat!(" version=", env!("CARGO_PKG_VERSION"))), "{line}");
     Ok(())
 }
 
