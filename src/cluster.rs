@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::paxos::NodeId;
 use crate::text;
+use crate::text::invocation::PROGRAM;
 
 #[doc(hidden)]
 pub use access::{Access, is_name};
@@ -546,7 +547,7 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
     if let Some(missing) = gap {
         return Err(format!(
             "node IDs must be consecutive, but node {missing} is missing. If members were removed \
-             from a running cluster, generate the file with `indelible members --write FILE`. \
+             from a running cluster, generate the file with `{PROGRAM} members --write FILE`. \
              {RENUMBER}"
         ));
     }

@@ -1,8 +1,8 @@
 //! Tests that every command line recommended by a message or a help text parses.
 //!
-//! Messages quote commands as `indelible ...` between backticks. A quoted command is complete,
-//! except for placeholders in capitals (`ID`, `FILE`). The tests find these commands in the sources
-//! and pass each to the real parser.
+//! Messages quote commands between backticks, starting with `indelible` or with a format argument
+//! for the binary. A quoted command is complete, except for placeholders in capitals (`ID`,
+//! `FILE`). The tests find these commands in the sources and pass each to the real parser.
 
 use std::path::Path;
 
@@ -20,6 +20,14 @@ const FILLED_IN: [(&str, &str); 6] = [
     ("{}", "0"),
 ];
 
+/// The format arguments that stand for more than one value, each with a sample of its text.
+const EXPANDED: [(&str, &str); 4] = [
+    ("`{PROGRAM} ", "`indelible "),
+    ("`{program} ", "`indelible "),
+    ("{CLUSTER_FLAGS}", "-f FILE --cluster-id SESSION --certs DIR --tls prefer"),
+    ("status {flags}", "status -f FILE --cluster-id SESSION --certs DIR"),
+];
+
 /// Fails if a recommended command lacks `--store`, or names a flag or command that was renamed.
 #[test]
 fn commands_in_messages_are_complete() {
@@ -32,7 +40,7 @@ fn commands_in_messages_are_complete() {
             }
         }
     }
-    assert!(found > 5, "no advice was found in the sources");
+    assert!(found > 50, "no advice was found in the sources");
 }
 
 /// Fails if a message names a flag that no command has.
@@ -126,6 +134,7 @@ fn sources(folder: &Path) -> Vec<(String, String)> {
 
 /// Returns the commands quoted in backticks, with format arguments reduced to `{}`.
 fn quoted(source: &str) -> Vec<String> {
+    let source = EXPANDED.iter().fold(source.to_owned(), |all, (from, to)| all.replace(from, to));
     let begun = source.split("`indelible ").skip(1);
     let ended = begun.map(|rest| rest.split('`').next().unwrap_or_default());
     ended.map(|command| format!("indelible {}", blank(command))).collect()

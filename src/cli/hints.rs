@@ -11,51 +11,55 @@ use super::common::paths::CLUSTER_FILE;
 use super::common::shell::{self, quote_os};
 
 /// Replaces clap's spelling suggestion with a specific hint, if there is one for this line.
-pub(super) fn add(error: &mut Error, program: &Command, line: &[OsString]) {
+pub(super) fn add(error: &mut Error, root: &Command, line: &[OsString]) {
     let word = match error.kind() {
         ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
         ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
         _ => None,
     };
     let Some(ContextValue::String(word)) = word else { return };
-    let command = line.iter().skip(1).find_map(|word| program.find_subcommand(word));
+    let command = line.iter().skip(1).find_map(|word| root.find_subcommand(word));
+    let Some(program) = line.first().map(|path| shell::program_started_as(path)) else { return };
     let hint = match command {
-        _ if word.starts_with('-') => for_flag(command, word).map(str::to_owned),
-        Some(command) if error.kind() == ErrorKind::UnknownArgument => for_argument(command, word),
-        Some(command) if command.get_name() == "poll" => {
-            Some("to open a poll, run `indelible poll open -f FILE QUESTION`".to_owned())
+        _ if word.starts_with('-') => for_flag(&program, command, word),
+        Some(command) if error.kind() == ErrorKind::UnknownArgument => {
+            for_argument(&program, command, word)
         }
-        _ => for_command(word).map(str::to_owned),
+        Some(command) if command.get_name() == "poll" => {
+            Some(format!("to open a poll, run `{program} poll open -f FILE QUESTION`"))
+        }
+        _ => for_command(&program, word),
     };
-    let (Some(hint), Some(path)) = (hint, line.first()) else { return };
-    let hint = shell::with_program(&hint, &shell::program_started_as(path));
+    let Some(hint) = hint else { return };
     error.remove(ContextKind::SuggestedSubcommand);
     error.remove(ContextKind::SuggestedArg);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(hint)]));
 }
 
-fn for_command(word: &str) -> Option<&'static str> {
+fn for_command(program: &str, word: &str) -> Option<String> {
     Some(match word {
-        "server" | "replica" | "serve" | "start" | "run" | "up" | "init" => {
-            "`indelible local DIR` runs a whole cluster, and `indelible node -f FILE --id ID \
+        "server" | "replica" | "serve" | "start" | "run" | "up" | "init" => format!(
+            "`{program} local DIR` runs a whole cluster, and `{program} node -f FILE --id ID \
              --store DIR` runs one server (replica)"
+        ),
+        "stop" | "down" => {
+            "to stop a node or a `local` cluster, press Ctrl-C or send it SIGTERM".to_owned()
         }
-        "stop" | "down" => "to stop a node or a `local` cluster, press Ctrl-C or send it SIGTERM",
-        "client" => {
-            "the client commands are chat, lock and poll; for example, `indelible chat -f FILE`"
-        }
-        "put" | "set" => "to store a value, run `indelible kv put -f FILE KEY VALUE`",
-        "get" => "to read a value, run `indelible kv get -f FILE KEY`",
-        "del" => "to delete a key, run `indelible kv del -f FILE KEY`",
-        "test" => "`indelible grade DIR` runs test cases",
+        "client" => format!(
+            "the client commands are chat, lock and poll; for example, `{program} chat -f FILE`"
+        ),
+        "put" | "set" => format!("to store a value, run `{program} kv put -f FILE KEY VALUE`"),
+        "get" => format!("to read a value, run `{program} kv get -f FILE KEY`"),
+        "del" => format!("to delete a key, run `{program} kv del -f FILE KEY`"),
+        "test" => format!("`{program} grade DIR` runs test cases"),
         _ => return None,
     })
 }
 
-fn for_flag(command: Option<&Command>, flag: &str) -> Option<&'static str> {
-    Some(match (command.map(Command::get_name), flag) {
+fn for_flag(program: &str, command: Option<&Command>, flag: &str) -> Option<String> {
+    let hint: &str = match (command.map(Command::get_name), flag) {
         (_, "-f") if command.is_none_or(takes_cluster_file) => {
-            "flags go after the command, as in `indelible poll ls -f FILE`"
+            &format!("flags go after the command, as in `{program} poll ls -f FILE`")
         }
         (Some("local"), "-f") => {
             "`local` takes a cluster directory, not -f FILE. To set the number of tolerated \
@@ -70,21 +74,21 @@ fn for_flag(command: Option<&Command>, flag: &str) -> Option<&'static str> {
             "use --from-store DIR to back up the store of a stopped member"
         }
         _ => return None,
-    })
+    };
+    Some(hint.to_owned())
 }
 
 /// Returns the hint for a word that the command takes only after a flag, or not at all.
-fn for_argument(command: &Command, word: &str) -> Option<String> {
+fn for_argument(program: &str, command: &Command, word: &str) -> Option<String> {
     let path = Path::new(word);
     let is_cluster = word.ends_with(".toml") || path.join(CLUSTER_FILE).exists();
     if is_cluster && takes_cluster_file(command) {
         return Some(format!("pass the cluster file with a flag: -f {}", quote_os(path)));
     }
-    let hint = match command.get_name() {
-        "chat" => {
-            let example = format!("echo hello | {} chat -f FILE", shell::program());
-            return Some(format!("`chat` reads messages from standard input: {example}"));
-        }
+    let hint: &str = match command.get_name() {
+        "chat" => &format!(
+            "`chat` reads messages from standard input: echo hello | {program} chat -f FILE"
+        ),
         "lock" => {
             "separate multiple locks with commas (NAME,NAME), and put -- before the command to run"
         }
@@ -92,13 +96,13 @@ fn for_argument(command: &Command, word: &str) -> Option<String> {
         "backup" => "use --to FILE to write a backup, or --check FILE to verify one",
         "node" | "format" => "specify the member with flags: -f FILE --id ID --store DIR",
         "local" => "`local` takes a single directory. --members N sets the size of a new cluster",
-        "inspect" => {
-            "`inspect` reads a single store. To read all stores of a cluster, run `indelible audit \
+        "inspect" => &format!(
+            "`inspect` reads a single store. To read all stores of a cluster, run `{program} audit \
              DIR`"
-        }
-        "master" => {
-            "`master` runs a single script file. To run several scripts, use `indelible grade DIR`"
-        }
+        ),
+        "master" => &format!(
+            "`master` runs a single script file. To run several scripts, use `{program} grade DIR`"
+        ),
         "sim" => "use --seed N to run a single seed",
         "replay" => {
             "use --to FILE to choose the output file. To record a replay of your own cluster, pass \

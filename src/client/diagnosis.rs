@@ -9,14 +9,20 @@ use super::link::{LinkError, SLOW_LOOKUP};
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::net::dns;
 use crate::paxos::{NodeId, Slot};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::client::Role;
 
 /// The remedy for addresses that leave members out, or have them under other ids.
 pub(crate) const LIST_ALL: &str =
     "list the addresses of all members, each under the correct node ID";
 
-/// The end of a message whose cause is not known yet.
+/// The end of a message whose cause is not known yet, for a reader on any machine.
 pub(crate) const STATUS_HINT: &str = " (see `indelible status -f FILE`)";
+
+/// Like [`STATUS_HINT`], for a message that this process prints itself.
+pub(crate) fn local_status_hint() -> String {
+    format!(" (see `{PROGRAM} status {CLUSTER_FLAGS}`)")
+}
 
 /// The symptom of a command that has found no leader.
 pub(crate) const NO_LEADER: &str = "timed out waiting for the leader";

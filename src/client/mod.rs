@@ -77,7 +77,7 @@ use crate::wire::frame::BODY_BYTES_MAX;
 
 #[cfg(feature = "cli")]
 pub(crate) use diagnosis::LIST_ALL;
-pub(crate) use diagnosis::{Diagnosis, NO_LEADER, STATUS_HINT, obstacle};
+pub(crate) use diagnosis::{Diagnosis, NO_LEADER, STATUS_HINT, local_status_hint, obstacle};
 pub use directory::expect_id;
 #[cfg(feature = "cli")]
 pub(crate) use directory::{current, forget_cluster, pin_members};

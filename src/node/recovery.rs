@@ -28,6 +28,7 @@ use crate::rsm::{
     StateMachine,
 };
 use crate::text::advised::Advised;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The reason why a node stops or does not start. Every error is final.
 #[derive(Clone, thiserror::Error)]
@@ -44,8 +45,8 @@ pub enum Error<E> {
     /// The log has lost these decided slots, and there is no other member to fetch them from.
     #[error(
         "slots {}..{} of the log are corrupted, and no other member has them. Keep this store \
-         directory, and create a new cluster from a backup: `indelible restore BACKUP -f FILE --id \
-         ID --store DIR`. To print the messages that are still in the store, run `indelible \
+         directory, and create a new cluster from a backup: `{PROGRAM} restore BACKUP -f FILE --id \
+         ID --store DIR`. To print the messages that are still in the store, run `{PROGRAM} \
          inspect --held STORE`",
         .0.start, .0.end
     )]
@@ -146,9 +147,11 @@ pub(crate) fn describe_no_snapshot(start: Slot) -> Advised {
         "the log starts at slot {start}, but no intact snapshot covers the earlier slots, so this \
          node has lost part of its history"
     );
-    let advice = "Move the store directory away (do not delete it), and recover the node with \
-                  `indelible replace ID -f FILE --store DIR`";
-    Advised { symptom, advice: advice.to_owned() }
+    let advice = format!(
+        "Move the store directory away (do not delete it), and recover the node with `{PROGRAM} \
+         replace ID {CLUSTER_FLAGS} --store DIR`"
+    );
+    Advised { symptom, advice }
 }
 
 /// Returns the message of [`Error::Replaced`].
@@ -158,8 +161,8 @@ pub(crate) fn describe_replaced(NodeId(node): NodeId) -> Advised {
     );
     let advice = format!(
         "Start the node on the newer store. If that store is lost, move this directory away and \
-         run `indelible replace {node} -f FILE --store DIR`. Keep this directory until `indelible \
-         audit STORE...` has verified the other stores"
+         run `{PROGRAM} replace {node} {CLUSTER_FLAGS} --store DIR`. Keep this directory until \
+         `{PROGRAM} audit STORE...` has verified the other stores"
     );
     Advised { symptom, advice }
 }
@@ -180,18 +183,18 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     } else {
         return format!(
             "this store and the store of node {by} have forked (their logs conflict), and the \
-             members cannot tell which log is correct. Some nodes are running on old copies \
-             or clones of their stores. Keep all store directories, and compare them with \
-             `indelible audit STORE...`. Stop the nodes that are running on copies, and then \
-             restart each member on its original, up-to-date store"
+             members cannot tell which log is correct. Some nodes are running on old copies or \
+             clones of their stores. Keep all store directories, and compare them with `{PROGRAM} \
+             audit STORE...`. Stop the nodes that are running on copies, and then restart each \
+             member on its original, up-to-date store"
         );
     };
     // A clone that has run elsewhere may have seen more votes or changes than the real members.
     format!(
         "{evidence}. Either this store is outdated or node {by} is running on a cloned store; the \
-         nodes cannot tell which. Keep both stores and compare them with `indelible audit \
+         nodes cannot tell which. Keep both stores and compare them with `{PROGRAM} audit \
          STORE...`. Read \"Old copies and clones\" in docs/troubleshooting.md before you run \
-         `indelible replace {node} -f FILE --store DIR`"
+         `{PROGRAM} replace {node} {CLUSTER_FLAGS} --store DIR`"
     )
 }
 
@@ -200,22 +203,22 @@ fn remedy(node: NodeId, members: u16) -> String {
     // A replacement needs a majority without the lost store, which two members do not have.
     if members > 2 {
         return format!(
-            "If it is lost, run `indelible replace {} -f FILE --store DIR`. \
+            "If it is lost, run `{PROGRAM} replace {} {CLUSTER_FLAGS} --store DIR`. \
              {LOST_MAJORITY}",
             node.0
         );
     }
     if members == 1 {
         return format!(
-            "If it is lost, update the outdated cluster file with `indelible members --write \
-             FILE`, then run `indelible replace {} -f FILE --store DIR` with a new directory",
+            "If it is lost, update the outdated cluster file with `{PROGRAM} members --write \
+             FILE`, then run `{PROGRAM} replace {} -f FILE --store DIR` with a new directory",
             node.0
         );
     }
     format!(
-        "If it is lost, the member cannot be replaced, because the cluster has \
-         only two members. Keep the other member's store, back it up with `indelible backup \
-         --from-store DIR --to BACKUP`, and restore the backup as a new cluster. {LOST_MAJORITY}"
+        "If it is lost, the member cannot be replaced, because the cluster has only two members. \
+         Keep the other member's store, back it up with `{PROGRAM} backup --from-store DIR --to \
+         BACKUP`, and restore the backup as a new cluster. {LOST_MAJORITY}"
     )
 }
 

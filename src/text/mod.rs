@@ -9,6 +9,7 @@
 pub(crate) mod advised;
 pub mod escape;
 pub(crate) mod holes;
+pub(crate) mod invocation;
 pub(crate) mod search;
 #[cfg(feature = "cli")]
 pub(crate) mod shell;

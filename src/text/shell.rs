@@ -11,6 +11,10 @@ use crate::text::terminal::harmless;
 /// The name of the installed binary.
 const NAME: &str = "indelible";
 
+/// The environment variable that passes [`program`] to a helper process. The helper runs under a
+/// display name, which is not a command.
+pub(crate) const PROGRAM_VARIABLE: &str = "INDELIBLE_HELPER_PROGRAM";
+
 /// Quotes a word for a shell, if necessary.
 pub(crate) fn quote(word: &[u8]) -> String {
     if word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@+".contains(byte)) {
@@ -29,8 +33,10 @@ pub(crate) fn quote_os(word: impl AsRef<OsStr>) -> String {
 
 /// Returns the shell word that runs this binary.
 pub(crate) fn program() -> &'static str {
-    static PROGRAM: LazyLock<String> =
-        LazyLock::new(|| program_started_as(&env::args_os().next().unwrap_or_default()));
+    static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+        let own = |_| program_started_as(&env::args_os().next().unwrap_or_default());
+        env::var(PROGRAM_VARIABLE).unwrap_or_else(own)
+    });
     &PROGRAM
 }
 
@@ -48,12 +54,4 @@ fn is_on_path() -> bool {
     let directories = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&directories).find_map(|it| executable(&it.join(NAME)));
     found.is_some() && found == env::current_exe().ok().and_then(|own| executable(&own))
-}
-
-/// Makes the commands that a message quotes in backticks start with `program`.
-///
-/// This happens when a message is printed, because the same text may also be sent to a different
-/// machine, where the local path has no meaning.
-pub(crate) fn with_program(message: &str, program: &str) -> String {
-    message.replace(&format!("`{NAME} "), &format!("`{program} "))
 }

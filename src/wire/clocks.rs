@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::paxos::NodeId;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The offset above which a clock or log time is reported as wrong.
 pub(crate) const WRONG_MS: u64 = 5000;
@@ -60,8 +61,8 @@ impl ClockStatus {
         (self.log_ahead_ms > WRONG_MS).then(|| {
             format!(
                 "the cluster's clock (log time) is {} ahead of the members' clocks, so polls and \
-                 idempotency keys are not expiring. If the clocks are correct, run `indelible \
-                 clock -f FILE --set-back`",
+                 idempotency keys are not expiring. If the clocks are correct, run `{PROGRAM} \
+                 clock {CLUSTER_FLAGS} --set-back`",
                 span(self.log_ahead_ms)
             )
         })

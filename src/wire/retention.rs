@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clocks::span;
 use crate::paxos::{RetentionPolicy, Slot};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The history of a cluster, and what an order would leave of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +53,11 @@ pub enum RetentionHold {
 impl RetentionHold {
     /// Says what waits, why, and what an admin can do.
     pub(crate) fn warning(self) -> String {
-        const RESUME: &str = "`indelible retention -f FILE --resume`";
+        let resume = format!("`{PROGRAM} retention {CLUSTER_FLAGS} --resume`");
         let RetentionHold::Step { step_ms, grace_left_ms, cuts_before } = self else {
             return format!(
                 "the retention policy has been suspended since the restore from a backup, so no \
-                 history is being removed. Run {RESUME} to resume it"
+                 history is being removed. Run {resume} to resume it"
             );
         };
         let (step, left) = (span(step_ms), span(grace_left_ms));
@@ -68,8 +69,8 @@ impl RetentionHold {
         };
         format!(
             "the cluster's clock jumped forward by {step}; {waits}. If the system clocks were \
-             wrong, correct them and run `indelible clock -f FILE --set-back`. If that much time \
-             really passed, run {RESUME} to apply the jump now"
+             wrong, correct them and run `{PROGRAM} clock {CLUSTER_FLAGS} --set-back`. If that \
+             much time really passed, run {resume} to apply the jump now"
         )
     }
 }

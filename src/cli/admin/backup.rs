@@ -8,13 +8,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::shell::quote_os;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::client::NO_LEADER;
 use crate::cluster::{Cluster, RENUMBER};
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::text::{self, terminal::harmless};
 use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, stream};
 
@@ -293,11 +293,10 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         restored.begin
     ))?;
     if !restored.suspended.is_off() {
-        let file = args.cluster.file().map_or("FILE".into(), quote_os);
         logging::print(&format!(
             "indelible: the backup's retention policy ({}) is suspended so that all restored \
-             history can be read. To resume truncating old history, run `indelible retention -f \
-             {file} --resume` once the new cluster is running",
+             history can be read. To resume truncating old history, run `{PROGRAM} retention \
+             {CLUSTER_FLAGS} --resume` once the new cluster is running",
             super::retention::policy(restored.suspended)
         ));
     }

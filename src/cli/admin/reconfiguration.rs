@@ -10,18 +10,19 @@ use crate::cluster::Cluster;
 use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Members, NodeId, Slot};
 use crate::server::{self, ChangeError, JoinError};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::reason::{Reason, readable};
 
 /// Maximum wait for a membership change to be decided, including any leader changes.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the advice for a reconfiguration that is refused for this reason.
-fn remedy(reason: Reason) -> Option<&'static str> {
-    Some(match reason {
-        Reason::AlreadyMember => {
-            "If that member has lost its disk, recover it with `indelible replace ID -f FILE \
-             --store DIR`"
-        }
+fn remedy(reason: Reason) -> Option<String> {
+    let remedy: &str = match reason {
+        Reason::AlreadyMember => &format!(
+            "If that member has lost its disk, recover it with `{PROGRAM} replace ID \
+             {CLUSTER_FLAGS} --store DIR`"
+        ),
         Reason::OtherId => "Node IDs are never reused",
         Reason::LastReplica => "Add another replica first",
         Reason::TooManyWitnesses => {
@@ -31,16 +32,20 @@ fn remedy(reason: Reason) -> Option<&'static str> {
         Reason::Rejoining => {
             "Its store is new, so it cannot vote until it has contacted a majority of all members"
         }
-        Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see the node's progress",
-        Reason::Holes => {
-            "Run `indelible handover -f FILE` to elect a new leader, which fills gaps in the log"
+        Reason::FetchingSnapshot => {
+            &format!("Run `{PROGRAM} status {CLUSTER_FLAGS}` to see the node's progress")
         }
+        Reason::Holes => &format!(
+            "Run `{PROGRAM} handover {CLUSTER_FLAGS}` to elect a new leader, which fills gaps in \
+             the log"
+        ),
         Reason::LearnerSilent | Reason::MemberSilent => {
             "Start that node first, or check its network connection"
         }
         Reason::MembersSilent => "Start those nodes first, or check their network connections",
         _ => return None,
-    })
+    };
+    Some(remedy.to_owned())
 }
 
 /// Returns the usage error for a change that is invalid for the current members.
@@ -128,13 +133,13 @@ pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure>
             let next = members.next_id.0;
             usage(format!(
                 "node {id} was removed, and node IDs are never reused; add a new member with \
-                 `indelible join {next} -f FILE --store DIR`"
+                 `{PROGRAM} join {next} {CLUSTER_FLAGS} --store DIR`"
             ))
         }
         Some(_) if present.learners.iter().any(|learner| learner.id == NodeId(id)) => {
             usage(format!(
                 "node {id} is not a voting member yet, so it cannot be replaced; create a new \
-                 store for it with `indelible join {id} -f FILE --store DIR`"
+                 store for it with `{PROGRAM} join {id} {CLUSTER_FLAGS} --store DIR`"
             ))
         }
         Some(_) | None => member(&present.cluster, id),

@@ -13,6 +13,7 @@ use crate::cli::write_line;
 use crate::client::{ClusterIdentity, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// Remove a member from a cluster permanently.
 ///
@@ -50,8 +51,10 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
     let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
     let question = format!("INDELIBLE_ID is set to {0}. Remove node {0} permanently?", args.id);
     if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
-        let line = "canceled; nothing was changed. To remove a different member, run \
-                    `indelible remove ID`";
+        let line = format!(
+            "canceled; nothing was changed. To remove a different member, run `{PROGRAM} remove ID \
+             {CLUSTER_FLAGS}`"
+        );
         return Err(Failure::new(Status::Failed, line));
     }
     unanswered::run(&cluster, remove(&cluster, NodeId(args.id)))

@@ -25,6 +25,7 @@ use crate::apps::master::expected_output::{OutputMatch, compare, count_differenc
 use crate::apps::master::ignored::Checker;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
+use crate::text::invocation::PROGRAM;
 use crate::text::{self, terminal::harmless};
 
 /// The variable that gives the master its `--replay`, whatever the file COMMAND says.
@@ -153,10 +154,10 @@ fn command(args: &GradeArgs) -> Result<String, Failure> {
         let line = format!("{}: no such file. {advice}", file.display());
         return Err(Failure::new(Status::Missing, line));
     }
-    logging::print(
+    logging::print(&format!(
         "indelible: the current directory has no file named `COMMAND`; grading the default \
-         program, `indelible master`",
-    );
+         program, `{PROGRAM} master`"
+    ));
     let program = super::program()?.to_string_lossy().replace('\'', r"'\''");
     Ok(format!("exec '{program}' master"))
 }

@@ -15,6 +15,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
 use crate::cli::lock::signals::{ENDING, die_of};
 use crate::cli::node::local::commit::CommitArgs;
+use crate::text::shell;
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::Journal;
 use crate::tools::local::local_cluster::COMMIT_FLAG;
@@ -76,9 +77,12 @@ fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
         return Ok(Script::stdin());
     };
     if path.is_dir() {
-        let advice =
-            "pass a script file, or run the test cases in the directory with `indelible grade DIR`";
-        let line = format!("{} is a directory: {advice}", path.display());
+        let program = shell::program();
+        let line = format!(
+            "{} is a directory: pass a script file, or run the test cases in the directory with \
+             `{program} grade DIR`",
+            path.display()
+        );
         return Err(Failure::new(Status::Usage, line));
     }
     Script::open(path).map_err(|error| Failure::file(path, &error))

@@ -15,6 +15,7 @@ use crate::cli::write_line;
 use crate::paxos::{Incarnation, NodeId};
 use crate::sim::{self, Findings, Pairs, Scenario, Total, explore};
 use crate::storage::wal;
+use crate::text::invocation::PROGRAM;
 use crate::tools::audit;
 
 /// Test the protocol by deterministic simulation.
@@ -305,7 +306,7 @@ fn run_many_wals(args: &SimArgs, count: u64) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))?;
     let Some((seed, why)) = failed else { return Ok(()) };
     let line =
-        format!("seed {seed} failed: {why}. To replay it, run `indelible sim --wal --seed {seed}`");
+        format!("seed {seed} failed: {why}. To replay it, run `{PROGRAM} sim --wal --seed {seed}`");
     Err(Failure::new(Status::Internal, line))
 }
 

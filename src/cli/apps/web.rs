@@ -14,6 +14,7 @@ use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
 use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::suggested_flags::SuggestedFlags;
 use crate::cli::common::{address, environment, given_id};
 use crate::cli::lock::signals::ended_by;
 use crate::cli::node::signals::on_hangup;
@@ -98,6 +99,7 @@ pub(crate) struct WebArgs {
 
 pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
     let clusters = clusters(args)?;
+    let flags = suggested_flags(args, &clusters)?;
     let listen = args.listen.as_deref().or((!args.api.is_on()).then_some(DEFAULT_LISTEN));
     let behind_page = listen.map(|_| for_page(&clusters)).transpose()?;
     if let Some(clusters) = &behind_page {
@@ -121,17 +123,19 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
             interrupted.await;
             ending.cancel();
         };
-        tokio::join!(serve(page.zip(behind_page), api, &clusters, &args.page.host, &ending), end);
+        let page = page.zip(behind_page);
+        tokio::join!(serve(page, api, &clusters, &flags, &args.page.host, &ending), end);
         Ok(())
     })
 }
 
-/// Serves the page and the API, with one monitor for both, until `ending` is cancelled. `hosts` are
-/// the allowed DNS names.
+/// Serves the page and the API, with one monitor for both, until `ending` is cancelled. `flags`
+/// select each cluster in the commands that the log suggests. `hosts` are the allowed DNS names.
 pub(crate) async fn serve(
     page: Option<(WebPage, Clusters)>,
     api: Option<Api>,
     clusters: &[Cluster],
+    flags: &[String],
     hosts: &[String],
     ending: &CancellationToken,
 ) {
@@ -140,7 +144,7 @@ pub(crate) async fn serve(
     let page = page.map(|(page, behind)| page.serve(behind, &monitor, ending.clone()));
     let api = api.map(|api| api.serve(clusters, hosts, &monitor, ending.clone()));
     let monitoring = async {
-        let running = async { tokio::join!(monitor.run(), monitor.report_to_systemd()) };
+        let running = async { tokio::join!(monitor.run(flags), monitor.report_to_systemd()) };
         ending.run_until_cancelled(running).await;
         systemd::notify_stopping().await;
     };
@@ -151,9 +155,28 @@ fn usage(line: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Usage, line)
 }
 
+fn cluster_files(args: &WebArgs) -> &[PathBuf] {
+    if args.files.is_empty() { &args.cluster_file } else { &args.files }
+}
+
+/// Returns the flags with which a different command connects to each of the clusters.
+fn suggested_flags(args: &WebArgs, clusters: &[Cluster]) -> Result<Vec<String>, Failure> {
+    let files = if args.replicas.is_empty() { cluster_files(args) } else { &[] };
+    let of_cluster = |(at, cluster): (usize, &Cluster)| {
+        let flags = SuggestedFlags {
+            file: files.get(at).map(PathBuf::as_path),
+            cluster_id: id_in_flag(args, at, clusters.len())?,
+            certs: args.certs.get(at).or(args.certs.first()).map(PathBuf::as_path),
+            tls: None,
+        };
+        Ok(flags.words(cluster))
+    };
+    clusters.iter().enumerate().map(of_cluster).collect()
+}
+
 /// Returns the clusters that the flags name, and checks that no service appears in two of them.
 fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
-    let files = if args.files.is_empty() { &args.cluster_file } else { &args.files };
+    let files = cluster_files(args);
     check_certs(&args.certs, files.len())?;
     if !args.replicas.is_empty() {
         let (replicas, name) = (args.replicas.clone(), args.cluster_name.clone());

@@ -14,6 +14,7 @@ use crate::rsm::Executor;
 use crate::services::hosted::BoxedMachine;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::wal::{self, Contents};
+use crate::text::invocation::PROGRAM;
 
 /// Read the store of a stopped member.
 ///
@@ -52,7 +53,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let service = service.map_err(|unknown| {
         let store = quote_os(&args.store);
         let advice = format!(
-            "Run `indelible audit --no-replay {store}` to see the promised ballot and the log \
+            "Run `{PROGRAM} audit --no-replay {store}` to see the promised ballot and the log \
              slots in this store"
         );
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))

@@ -9,6 +9,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{paths, unanswered};
 use crate::cli::write_line;
+use crate::text::invocation::PROGRAM;
 use crate::tools::blocking::Blocking;
 use crate::tools::verify::{Error, Found, verify};
 use crate::wire::reason::{Reason, readable};
@@ -56,8 +57,8 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let has_stores = |path: &&PathBuf| paths::is_store(path) || !paths::stores_in(path).is_empty();
     if let Some(folder) = args.logs.iter().find(has_stores) {
         let line = format!(
-            "{} is not a log file. Run `indelible verify -f DIR` to compare the members of a \
-             running cluster, or `indelible audit DIR` to check the stores of a stopped cluster",
+            "{} is not a log file. Run `{PROGRAM} verify -f DIR` to compare the members of a \
+             running cluster, or `{PROGRAM} audit DIR` to check the stores of a stopped cluster",
             folder.display()
         );
         return Err(Failure::new(Status::Usage, line));

@@ -13,6 +13,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::environment::is_given;
 use super::exit::{Failure, Status};
+use super::suggested_flags::SuggestedFlags;
 use super::{given_id, home, name_mismatch};
 use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
@@ -20,7 +21,7 @@ use crate::services::table::{self, ServiceSpec};
 use crate::wire::cluster_id::ClusterId;
 
 /// The default name of a cluster that is given by addresses.
-const NAME_DEFAULT: &str = "room";
+pub(super) const NAME_DEFAULT: &str = "room";
 
 /// The heading of these flags in `--help`.
 const HEADING: &str = "Cluster";
@@ -181,6 +182,7 @@ impl ClusterArgs {
             }
             Some(_) | None => cluster,
         };
+        SuggestedFlags { file: self.file(), ..SuggestedFlags::default() }.install(&cluster);
         match self.faults {
             Some(faults) if u32::from(cluster.members()) != 2 * u32::from(faults) + 1 => {
                 let (members, needed) = (cluster.members(), 2 * u32::from(faults) + 1);

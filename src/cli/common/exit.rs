@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use super::{logging, name_mismatch};
-use crate::client::STATUS_HINT;
+use crate::client::local_status_hint;
 use crate::cluster;
 use crate::net::tls;
 use crate::node;
@@ -16,6 +16,7 @@ use crate::server;
 use crate::storage::disk::{access, verdict};
 use crate::storage::wal;
 use crate::text::advised::Advised;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::tools::local;
 
 /// The table of exit statuses in `--help`.
@@ -225,7 +226,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.symptom())?;
         self.advice.iter().try_for_each(|advice| match advice {
-            Advice::SeeStatus => f.write_str(STATUS_HINT),
+            Advice::SeeStatus => f.write_str(&local_status_hint()),
             Advice::Sentence(sentence) => write!(f, ". {sentence}"),
         })
     }
@@ -320,10 +321,10 @@ impl From<node::Error<wal::Error>> for Failure {
             node::Error::Shelf(error) => match *error {
                 ArchiveError::Io { .. } => Failure::archive(&error),
                 // A node repairs most damage. Only that which has stopped it needs a new store.
-                ArchiveError::Damaged { .. } => Failure::archive(&error).and(
+                ArchiveError::Damaged { .. } => Failure::archive(&error).and(format!(
                     "Move the store directory aside (do not delete it), and recover the node with \
-                     `indelible replace ID -f FILE --store DIR`",
-                ),
+                     `{PROGRAM} replace ID {CLUSTER_FLAGS} --store DIR`"
+                )),
             },
             node::Error::Replaced(id) => {
                 Failure::advised(Status::Config, node::describe_replaced(id))

@@ -21,6 +21,7 @@ use super::shell;
 use crate::storage::disk::hook;
 use crate::storage::disk::stderr::{self, Priority};
 use crate::storage::wal;
+use crate::text::invocation::PROGRAM;
 
 const LOG_TARGET: &str = "indelible::cli::logging";
 
@@ -55,6 +56,9 @@ pub(crate) fn init(filter: &str, format: Format) -> Result<(), Failure> {
     };
     begun.map_err(|error| twice(&error))?;
     let _the_first_stays = FORMAT.set(format);
+    if suggests_local_paths() {
+        PROGRAM.set(shell::program().to_owned());
+    }
     log::set_logger(&Bridge).map_err(|error| twice(&error))?;
     log::set_max_level(log::LevelFilter::Warn);
     std::panic::set_hook(Box::new(report_panic));
@@ -74,7 +78,7 @@ pub(crate) fn flush() {
 /// a slow reader.
 pub(crate) fn print(line: &str) {
     match format() {
-        Format::Text => stderr::write(pasteable(&format!("{line}\n")).as_bytes()),
+        Format::Text => stderr::write(format!("{line}\n").as_bytes()),
         Format::Json => {
             print_json(Priority::Info, line.strip_prefix("indelible: ").unwrap_or(line))
         }
@@ -86,10 +90,7 @@ pub(crate) fn print(line: &str) {
 pub(crate) fn print_warning(warning: &str) {
     match format() {
         Format::Text => {
-            stderr::write_as(
-                Priority::Warning,
-                &pasteable(&format!("indelible: warning: {warning}\n")),
-            );
+            stderr::write_as(Priority::Warning, &format!("indelible: warning: {warning}\n"));
         }
         Format::Json => print_json(Priority::Warning, warning),
     }
@@ -100,14 +101,15 @@ pub(crate) fn print_warning(warning: &str) {
 pub(crate) fn print_failure(reason: &str, is_error: bool) {
     let priority = if is_error { Priority::Error } else { Priority::Info };
     match format() {
-        Format::Text => stderr::write_as(priority, &pasteable(&format!("indelible: {reason}\n"))),
+        Format::Text => stderr::write_as(priority, &format!("indelible: {reason}\n")),
         Format::Json => print_json(priority, reason),
     }
 }
 
-/// Adapts the commands that a message suggests, so that they work without `indelible` on the PATH.
-fn pasteable(message: &str) -> String {
-    shell::with_program(message, shell::program())
+/// Whether suggested commands contain the paths of the binary and the cluster file. They do not in
+/// a JSON log, which is usually collected and read on a different machine.
+pub(super) fn suggests_local_paths() -> bool {
+    FORMAT.get() == Some(&Format::Text)
 }
 
 /// Writes a message as a JSON log line, bypassing the log filter.
@@ -148,10 +150,7 @@ impl MakeWriter<'_> for LogWriter {
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut text = String::from_utf8_lossy(line);
-        if format() == Format::Text {
-            text = pasteable(&text).into();
-        }
+        let text = String::from_utf8_lossy(line);
         stderr::write_as(self.0, &escape_line(&text, format(), FIELD.get()));
         Ok(line.len())
     }

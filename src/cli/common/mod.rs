@@ -14,6 +14,7 @@ mod name_mismatch;
 pub(super) mod paths;
 pub(super) mod remote;
 pub(super) mod row;
+pub(super) mod suggested_flags;
 pub(super) mod table;
 pub(super) mod unanswered;
 pub(super) mod volume;

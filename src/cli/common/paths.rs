@@ -14,6 +14,7 @@ use super::exit::{Failure, Status};
 use crate::node::{self, Storage};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The name of the cluster file in a cluster's folder.
 pub(crate) const CLUSTER_FILE: &str = "cluster.toml";
@@ -83,8 +84,11 @@ pub(crate) fn read_store(path: &Path) -> Result<Storage<Contents, ReadOnlyArchiv
             no_store(path, &nearby_stores(path))
         }
         node::Error::Log(locked @ wal::Error::Locked { .. }) => {
-            let advice = "Stop the member first, or query it with `indelible status -f FILE`";
-            Failure::new(Status::Busy, format!("{locked}. {advice}"))
+            let line = format!(
+                "{locked}. Stop the member first, or query it with `{PROGRAM} status \
+                 {CLUSTER_FLAGS}`"
+            );
+            Failure::new(Status::Busy, line)
         }
         error => error.into(),
     })

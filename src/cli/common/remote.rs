@@ -3,8 +3,11 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use clap::ValueEnum;
+
 use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
+use super::suggested_flags::SuggestedFlags;
 use super::{environment, given_id};
 use crate::cli::node::revive::{absolute, flag};
 use crate::client::{ClusterIdentity, LinkError, expect_id, forget_cluster, pin_members};
@@ -144,12 +147,24 @@ impl RemoteArgs {
         pin_members(cluster, self.cluster.file());
     }
 
+    fn install_suggested_flags(&self, cluster: &Cluster) {
+        let tls = self.tls.and_then(|allowed| allowed.to_possible_value());
+        let flags = SuggestedFlags {
+            file: self.file(),
+            cluster_id: self.cluster_id,
+            certs: self.certs.as_deref(),
+            tls: tls.as_ref().map(|value| value.get_name()),
+        };
+        flags.install(cluster);
+    }
+
     fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
         given_id::agreed(self.cluster_id, self.cluster.id_in_file())?;
         if self.file().is_none() {
             environment::warn_of_ignored_file(&cluster, self.cluster_id);
         }
         self.remember(&cluster);
+        self.install_suggested_flags(&cluster);
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),
             Some(Allowed::Prefer) => Mode::Prefer,

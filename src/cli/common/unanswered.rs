@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::exit::{Cause, Failure, Status};
 use crate::client::{
-    Client, Diagnosis, Error, ErrorKind, LinkError, NO_LEADER, Refused, STATUS_HINT, leased,
+    Client, Diagnosis, Error, ErrorKind, LinkError, NO_LEADER, Refused, leased, local_status_hint,
     obstacle,
 };
 use crate::cluster::Cluster;
@@ -34,7 +34,7 @@ pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
     let symptom = if diagnosis.has_majority() {
         format!("timed out: {what}. Unacknowledged writes may still be applied")
     } else {
-        format!("no quorum is available: {what}{STATUS_HINT}")
+        format!("no quorum is available: {what}{}", local_status_hint())
     };
     let line = format!("{symptom}. {}", diagnosis.advice());
     Failure::new(status_of_diagnosis(diagnosis), harmless(line.as_bytes()))
@@ -174,6 +174,7 @@ pub(crate) fn refused(refused: &Refused, what: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::STATUS_HINT;
     use crate::rsm::Caller;
 
     /// Fails if a known cause is reported as a missing quorum, or if the exit status suggests a

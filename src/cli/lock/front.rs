@@ -27,6 +27,7 @@ use super::descendants::{self, Killer, Process};
 use super::output::Output;
 use super::signals::{FORWARDED, end_of, not_ignored};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::shell;
 
 /// The path of the running binary, valid even if its file was replaced or removed.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -60,6 +61,7 @@ pub(super) fn run(output: Output) -> Result<(), Failure> {
         .arg0(KEEPER.to_string_lossy().as_ref())
         .args(std::env::args_os().skip(1))
         .env(FRONT_VARIABLE, std::process::id().to_string())
+        .env(shell::PROGRAM_VARIABLE, shell::program())
         .env(REPORTS_VARIABLE, reader.as_raw_fd().to_string())
         .spawn()
         .map_err(system)?;

@@ -33,6 +33,7 @@ use crate::client::Lease;
 use crate::paxos::Slot;
 use crate::services::lock::client::LockClient;
 use crate::services::lock::{Answer, Question, Told};
+use crate::text::shell;
 
 /// The environment variable that passes the fencing token to the command.
 const TOKEN_VARIABLE: &str = "INDELIBLE_LOCK_TOKEN";
@@ -131,6 +132,7 @@ pub(super) fn start<'t>(
         .env(HOLDERS_VARIABLE, nested::holders(client.id()))
         .env_remove(FRONT_VARIABLE)
         .env_remove(REPORTS_VARIABLE)
+        .env_remove(shell::PROGRAM_VARIABLE)
         .spawn()?;
     let child = Pid::from_child(&child);
     let read = |pid: Pid| Process::read(pid.as_raw_pid()).ok_or(std::io::ErrorKind::NotFound);

@@ -42,6 +42,7 @@ use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
 use crate::services::lock::{Ask, ServiceMessage, names};
+use crate::text::invocation::PROGRAM;
 use crate::tools::blocking::Blocking;
 use crate::wire::service_tag;
 
@@ -336,7 +337,7 @@ fn hint(args: &LockArgs) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "indelible: note: acquiring a lock named {name:?}. Did you mean `indelible lock {meant}`? \
+        "indelible: note: acquiring a lock named {name:?}. Did you mean `{PROGRAM} lock {meant}`? \
          If so, put any flags after the subcommand"
     ))
 }

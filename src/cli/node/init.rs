@@ -8,6 +8,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::paxos::Wal;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{Identity, Store};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// Flags for a node that creates its store.
 #[derive(clap::Args, Debug)]
@@ -42,8 +43,9 @@ impl InitArgs {
             let line = format!(
                 "{path}: there is no store here, and --init creates one only for the initial \
                  members (0 to {last}). If this member already has a store, check the path and \
-                 mount its volume. To add a member, run `indelible join {id} -f FILE --store DIR`. \
-                 To replace a lost store, run `indelible replace {id} -f FILE --store DIR`"
+                 mount its volume. To add a member, run `{PROGRAM} join {id} {CLUSTER_FLAGS} \
+                 --store DIR`. To replace a lost store, run `{PROGRAM} replace {id} \
+                 {CLUSTER_FLAGS} --store DIR`"
             );
             return Err(Failure::new(Status::Usage, line));
         }
@@ -82,8 +84,8 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
 fn refuse_to_found(own: &Own<'_>, cause: &str) -> Failure {
     let line = format!(
         "{}: {cause}, but {} indicates that the cluster already exists. Check the path and mount \
-         the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. To \
-         start a new or restored cluster, omit the cluster ID",
+         the volume. If the store is lost, run `{PROGRAM} replace {} {CLUSTER_FLAGS} --store DIR`. \
+         To start a new or restored cluster, omit the cluster ID",
         own.store.display(),
         own.named.id_source(),
         own.node.0

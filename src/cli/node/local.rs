@@ -24,6 +24,7 @@ use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths::{self, CLUSTER_FILE, store};
 use crate::cli::common::shell::{self, quote_os};
+use crate::cli::common::suggested_flags::SuggestedFlags;
 use crate::cli::common::{address, given_id, logging, volume};
 use crate::cli::write_line;
 use crate::client::{self, LinkError, admin};
@@ -152,6 +153,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         volume::warn_if_outside(&args.dir);
         client::pin_members(&cluster, Some(&file));
         let interrupted = gateway.interrupted()?;
+        SuggestedFlags { file: Some(&file), ..SuggestedFlags::default() }.install(&cluster);
         recording::remove_leftovers(&args.dir, &cluster)?;
         let mut journal = match page {
             Some(_) => recording::begin(&args.dir, &cluster)?,

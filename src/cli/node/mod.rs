@@ -27,6 +27,7 @@ use crate::server;
 use crate::services::poll::supervisor;
 use crate::services::table;
 use crate::storage::wal::{self, Identity, Options, Store};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::tools::local::{journal, tied};
 use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
@@ -233,9 +234,9 @@ pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
         return Ok(());
     };
     let line = format!(
-        "{} sets `{key}`, so it describes an existing cluster. To add a member, run `indelible \
-         join ID -f FILE --store DIR`. To replace a lost store, run `indelible replace ID -f FILE \
-         --store DIR`. To create a new cluster, use a file without `{key}`",
+        "{} sets `{key}`, so it describes an existing cluster. To add a member, run `{PROGRAM} \
+         join ID {CLUSTER_FLAGS} --store DIR`. To replace a lost store, run `{PROGRAM} replace ID \
+         {CLUSTER_FLAGS} --store DIR`. To create a new cluster, use a file without `{key}`",
         file.display()
     );
     Err(Failure::new(Status::Config, line))
@@ -342,13 +343,15 @@ impl RunArgs {
 }
 
 /// Returns a warning for a poll service of two members, whose backup can never take over.
-fn no_failover(cluster: &Cluster) -> Option<&'static str> {
+fn no_failover(cluster: &Cluster) -> Option<String> {
     let is_poll = table::of(cluster).service == Service::Poll;
-    (is_poll && cluster.nodes.len() == 2).then_some(
-        "a two-member cluster cannot fail over, because a quorum requires both members. Add a \
-         witness as the third member: `indelible join ID -f FILE --store DIR --address HOST:PORT \
-         --witness`",
-    )
+    (is_poll && cluster.nodes.len() == 2).then(|| {
+        format!(
+            "a two-member cluster cannot fail over, because a quorum requires both members. Add a \
+             witness as the third member: `{PROGRAM} join ID {CLUSTER_FLAGS} --store DIR --address \
+             HOST:PORT --witness`"
+        )
+    })
 }
 
 /// Refuses a `--log-file` whose content does not look like an executed log. The node compares the

@@ -20,6 +20,7 @@ use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::NodeId;
 use crate::server::membership::replacement;
 use crate::storage::wal::Store;
+use crate::text::invocation::PROGRAM;
 use crate::tools::blocking::Blocking;
 
 /// Maximum wait for a member to report its status or the current members.
@@ -116,7 +117,7 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
     }
     let line = format!(
         "node {} cannot be replaced: cluster \"{}\" has too few other members for a quorum (has \
-         {others}, needs {needed}). Create a new cluster from the remaining store with `indelible \
+         {others}, needs {needed}). Create a new cluster from the remaining store with `{PROGRAM} \
          backup --from-store DIR --to BACKUP`. Use an older backup only if no store is left. \
          {LOST_MAJORITY}",
         node.0,

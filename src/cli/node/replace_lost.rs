@@ -26,6 +26,7 @@ use crate::server::membership::callers::Callers;
 use crate::server::membership::joining::preflight::open_port;
 use crate::server::membership::replacement;
 use crate::storage::wal::{Options, Store};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use loss::Loss;
 use next_step::{Step, next_step};
 
@@ -146,7 +147,7 @@ async fn wait_for_members(
                 format!(
                     "the other members cannot reach this process at the address that they use for \
                      node {id}. Check --id, --listen and the firewall. If the member has moved, \
-                     run `indelible replace {id} -f FILE --store DIR --address HOST:PORT`",
+                     run `{PROGRAM} replace {id} {CLUSTER_FLAGS} --store DIR --address HOST:PORT`",
                     id = node.0
                 )
             }

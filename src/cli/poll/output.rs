@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::lock::{text, time};
 use crate::services::poll::{Poll, Refusal, Row, Tally, VOTED_YES, Why};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::text::terminal::harmless;
 
 /// Formats a poll's result, as in `55 % voted yes (5 yes, 4 no, 0 abstained)`.
@@ -91,8 +92,8 @@ pub(super) fn why(why: Why) -> &'static str {
     }
 }
 
-pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
-    match refusal {
+pub(super) fn refusal_line(refusal: Refusal) -> String {
+    let line: &str = match refusal {
         Refusal::EmptyName => "the name is empty",
         Refusal::LongName => "the name is longer than 64 bytes",
         Refusal::TooManyNames => {
@@ -102,11 +103,13 @@ pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
         Refusal::EmptyQuestion => "the question is empty",
         Refusal::LongQuestion => "the question is longer than 1024 bytes",
         Refusal::LongTime => "--for must be at most 30 days",
-        Refusal::TooManyPolls => {
+        Refusal::TooManyPolls => &format!(
             "too many polls: the limit is 256, including closed polls that are newer than the \
-             oldest open poll. Close the oldest open poll with `indelible poll close ID`"
-        }
-    }
+             oldest open poll. Close the oldest open poll with `{PROGRAM} poll close ID \
+             {CLUSTER_FLAGS}`"
+        ),
+    };
+    line.to_owned()
 }
 
 #[cfg(test)]

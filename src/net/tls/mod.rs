@@ -38,6 +38,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{Access, Cluster};
 use crate::paxos::NodeId;
+use crate::text::invocation::{FILE, PROGRAM};
 #[cfg(feature = "cli")]
 use crate::wire::reason::Reason;
 use crate::wire::reason::readable;
@@ -139,8 +140,8 @@ impl State {
             let NodeId(id) = node;
             let names = self.credentials.own.names().join(", ");
             let remedy = format!(
-                "use this node's own certificate directory, or create one with `indelible certs \
-                 node {id} -f FILE`"
+                "use this node's own certificate directory, or create one with `{PROGRAM} certs \
+                 node {id} -f {FILE}`"
             );
             let message = match fault {
                 MemberFault::Denied(_) => format!(

@@ -28,6 +28,7 @@ use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::reason::{Reason, readable};
 
 const LOG_TARGET: &str = "indelible::server::joining";
@@ -202,7 +203,7 @@ pub async fn join(
         tracing::error!(
             target: LOG_TARGET,
             "node {0} was added as a learner, but its store could not be created. Run the command \
-             again, or remove the learner with `indelible remove {0} -f FILE`",
+             again, or remove the learner with `{PROGRAM} remove {0} {CLUSTER_FLAGS}`",
             id.0
         );
     })?;

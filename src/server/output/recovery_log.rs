@@ -13,6 +13,7 @@ use crate::node::Event;
 use crate::paxos::{Config, Message, NodeId, Slot};
 use crate::server::erased::ServerNode;
 use crate::server::transport::address_book::AddressBook;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 const LOG_TARGET: &str = "indelible::server::recovery_log";
 
@@ -192,7 +193,7 @@ impl RecoveryLog {
             "this node has a new store and cannot vote until all other members have responded; \
              waiting for {}. Start any that are not running. If this node has run before, restart \
              it with its original data directory. If that data is lost, or the cluster has run \
-             without this node, run `indelible replace {} -f FILE --store DIR`",
+             without this node, run `{PROGRAM} replace {} {CLUSTER_FLAGS} --store DIR`",
             awaited.join(", "),
             own.0
         );

@@ -47,6 +47,7 @@ use super::queue::Queue;
 use super::report::trace::{Line, Sink};
 use super::run::catch_panic;
 use crate::paxos::NodeId;
+use crate::text::invocation::PROGRAM;
 use clients::Client;
 use network::{Network, Packet};
 use operator::{Cluster, Faults};
@@ -119,7 +120,7 @@ pub(super) fn run(seed: u64, sink: Option<&mut Sink>) {
         twins.log.iter().for_each(sink);
     }
     panic!(
-        "{why} (in the simulation of two clusters, A and B; run `indelible sim --seed {seed}` to \
+        "{why} (in the simulation of two clusters, A and B; run `{PROGRAM} sim --seed {seed}` to \
          list the injected faults)"
     );
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::storage::disk::verdict::{self, Verdict};
 use crate::text::advised::Advised;
+use crate::text::invocation::{CLUSTER_FLAGS, FILE, PROGRAM};
 
 /// The reason why a store cannot be used. Each message names the file, the problem and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -12,23 +13,23 @@ pub enum Error {
     /// There is no store in this folder.
     #[error(
         "{}: no store found. Check that the path is correct and its volume is mounted. To create a \
-         store for a new cluster, run `indelible format -f FILE --id ID --store DIR`. To replace a \
-         lost store, run `indelible replace ID -f FILE --store DIR`",
+         store for a new cluster, run `{PROGRAM} format -f {FILE} --id ID --store DIR`. To replace \
+         a lost store, run `{PROGRAM} replace ID {CLUSTER_FLAGS} --store DIR`",
         .0.display()
     )]
     Missing(PathBuf),
     /// The creation of the store is not finished.
     #[error(
-        "{}: the store is incomplete. If `indelible format -f FILE --id ID --store DIR` or a \
+        "{}: the store is incomplete. If `{PROGRAM} format -f {FILE} --id ID --store DIR` or a \
          restore was interrupted, run it again; no data has been lost",
         .0.display()
     )]
     Unfinished(PathBuf),
     /// The creation of a store that replaces a lost one is not finished.
     #[error(
-        "{}: the store is incomplete. If `indelible replace ID -f FILE --store DIR` or \
-         `indelible join ID -f FILE --store DIR` was interrupted, run it again; no data has been \
-         lost. Do not use `format`, because this member may already have voted",
+        "{}: the store is incomplete. If `{PROGRAM} replace ID {CLUSTER_FLAGS} --store DIR` or \
+         `{PROGRAM} join ID {CLUSTER_FLAGS} --store DIR` was interrupted, run it again; no data \
+         has been lost. Do not use `format`, because this member may already have voted",
         .0.display()
     )]
     UnfinishedReplacement(PathBuf),
@@ -127,9 +128,11 @@ impl Error {
     /// Returns the message of [`Error::Damaged`].
     pub(crate) fn describe_damage(path: &Path, what: &str) -> Advised {
         let symptom = format!("{}: the store is corrupted: {what}", path.display());
-        let advice = "To recover, move the store directory aside (do not delete it) and run \
-                      `indelible replace ID -f FILE --store DIR`";
-        Advised { symptom, advice: advice.to_owned() }
+        let advice = format!(
+            "To recover, move the store directory aside (do not delete it) and run `{PROGRAM} \
+             replace ID {CLUSTER_FLAGS} --store DIR`"
+        );
+        Advised { symptom, advice }
     }
 
     pub(super) fn damaged(path: &Path, what: impl Into<String>) -> Error {

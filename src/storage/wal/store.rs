@@ -50,6 +50,7 @@ use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::lock::{Lock, Refusal};
 use crate::storage::disk::presence::Presence;
 use crate::storage::disk::{hook, sync};
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::protocol::{Since, TIME_CHECKS, VERSIONS};
 
 const LOG_TARGET: &str = "indelible::wal::store";
@@ -389,9 +390,11 @@ impl Wal for Store {
         self.write(|_| Ok(()))?;
         // Writes and syncs of a deleted file succeed, but a restart would not find the data.
         let Some(file) = self.presence.missing() else { return Ok(()) };
-        let why = "the file was deleted, moved or replaced while the node was running; shutting \
-            down. Put the store back as it was, or recover the node with \
-            `indelible replace ID -f FILE --store DIR`";
+        let why = format!(
+            "the file was deleted, moved or replaced while the node was running; shutting down. \
+             Put the store back as it was, or recover the node with `{PROGRAM} replace ID \
+             {CLUSTER_FLAGS} --store DIR`"
+        );
         Err(Error::Io { path: file.to_owned(), error: io::Error::other(why) })
     }
 

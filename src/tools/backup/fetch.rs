@@ -16,7 +16,9 @@ use super::log_time::now_ms;
 use super::state::{Head, SnapshotSink};
 use super::{Error, custom_service};
 use crate::client::probe::download::Download;
-use crate::client::{ClusterIdentity, LinkError, NO_LEADER, Present, Probe, STATUS_HINT, admin};
+use crate::client::{
+    ClusterIdentity, LinkError, NO_LEADER, Present, Probe, admin, local_status_hint,
+};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
 use crate::services::table;
@@ -121,7 +123,7 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
         }
         if start.elapsed() > PROGRESS_TIMEOUT {
             let errors = answers.into_iter().filter_map(Result::err).collect();
-            let what = format!("{NO_LEADER}{STATUS_HINT}");
+            let what = format!("{NO_LEADER}{}", local_status_hint());
             return Err(Error::Unanswered { what, errors });
         }
         sleep(RETRY_INTERVAL).await;

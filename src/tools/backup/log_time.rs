@@ -6,6 +6,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::file::Header;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::clocks::{WRONG_MS, span};
 
 /// The beginning of 2025, in milliseconds since 1970. No cluster is older.
@@ -40,11 +41,12 @@ pub(super) fn warn_if_ahead(header: &Header) {
         return;
     }
     let remedy = match is_ahead(header) {
-        true => "The new cluster will correct this automatically if its members' clocks agree",
-        false => {
-            "If this machine's clock is correct, run `indelible clock -f FILE --set-back` once the \
-             new cluster is running"
-        }
+        true => "The new cluster will correct this automatically if its members' clocks agree"
+            .to_owned(),
+        false => format!(
+            "If this machine's clock is correct, run `{PROGRAM} clock {CLUSTER_FLAGS} --set-back` \
+             once the new cluster is running"
+        ),
     };
     tracing::warn!(
         "the cluster clock (log time) in the backup is {} ahead of this machine's clock. \

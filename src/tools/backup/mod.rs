@@ -39,6 +39,7 @@ use crate::services::table::{self, ServiceSpec};
 use crate::storage::disk::access;
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::reason::readable;
 
 #[doc(hidden)]
@@ -121,7 +122,7 @@ pub enum Error {
     /// The entries in the archive do not match the snapshot.
     #[error(
         "the history sent by node {0} does not match the snapshot from the same node. Run \
-         `indelible verify -f FILE` to compare the members"
+         `{PROGRAM} verify {CLUSTER_FLAGS}` to compare the members"
     )]
     Differs(u16),
     /// The backup does not fit the new cluster.

@@ -53,8 +53,9 @@ async fn wait_for_node_2(cluster: &mut TestCluster, nodes: &[NodeId]) -> Result<
 async fn is_refused(cluster: &mut TestCluster, node: NodeId) -> Result<(), Failed> {
     let (status, line) = cluster.wait_for_exit(node).await?;
     let cause = format!("cannot start node {} on an empty store", node.0);
-    let remedy = format!("`indelible replace {} -f FILE --store DIR`", node.0);
+    let remedy = format!("`indelible replace {} -f ", node.0);
     assert!(status == CONFIG && line.contains(&cause) && line.contains(&remedy), "{line}");
+    assert!(!line.contains("-f FILE"), "{line}");
     Ok(())
 }
 

@@ -24,6 +24,7 @@ use self::quorum::Quorum;
 use crate::cluster::Cluster;
 use crate::net::tls::{self, Tls};
 use crate::server::monitoring::{exposition, systemd};
+use crate::text::invocation::UNKNOWN_CLUSTER_FLAGS;
 
 const LIVE_PATH: &str = "/livez";
 const READY_PATH: &str = "/readyz";
@@ -68,13 +69,15 @@ impl GatewayMonitor {
         GatewayMonitor { clusters: clusters.into(), quorums, stats: Arc::default() }
     }
 
-    /// Watches the clusters, and reloads changed certificates.
-    pub(crate) async fn run(&self) -> Infallible {
+    /// Watches the clusters, and reloads changed certificates. `flags` select each cluster in the
+    /// commands that the log suggests, and are empty if the caller does not know them.
+    pub(crate) async fn run(&self, flags: &[String]) -> Infallible {
         let watches = self.clusters.iter().enumerate().map(async |(index, cluster)| {
             let publish = |quorum| self.quorums.send_modify(|all| all[index] = quorum);
             let tls = tls::installed(&cluster.identity());
             let reloading = OptionFuture::from(tls.as_ref().map(Tls::reload_periodically));
-            tokio::join!(quorum::watch(cluster, publish), reloading);
+            let flags = flags.get(index).map_or(UNKNOWN_CLUSTER_FLAGS, String::as_str);
+            tokio::join!(quorum::watch(cluster, flags, publish), reloading);
         });
         join_all(watches).await;
         std::future::pending().await

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::{self, Client, Options};
 use crate::cluster::Cluster;
 use crate::services::table;
+use crate::text::invocation::PROGRAM;
 use crate::wire::hello::names_another_cluster;
 
 const LOG_TARGET: &str = "indelible::gateway::cluster";
@@ -42,16 +43,22 @@ struct Outage {
 /// Logs and publishes the changes of one cluster's state.
 struct Reporter<P> {
     name: String,
+    /// The cause that is logged if no node has rejected the gateway.
+    no_majority: String,
     publish: P,
     quorum: Quorum,
     outage: Option<Outage>,
 }
 
-/// Reads from the cluster for ever, and calls `publish` at each change of its state.
-pub(super) async fn watch(cluster: &Cluster, publish: impl Fn(Quorum)) {
+/// Reads from the cluster for ever, and calls `publish` at each change of its state. `flags`
+/// select the cluster in a suggested command.
+pub(super) async fn watch(cluster: &Cluster, flags: &str, publish: impl Fn(Quorum)) {
     let service = table::of(cluster).name;
     let name = format!("cluster {:?} (service \"{service}\")", cluster.short_name());
-    let mut reporter = Reporter { name, publish, quorum: Quorum::default(), outage: None };
+    let no_majority =
+        format!("cannot reach a majority; run `{PROGRAM} status {flags}` to check the members");
+    let mut reporter =
+        Reporter { name, no_majority, publish, quorum: Quorum::default(), outage: None };
     let open = || Client::open_service(service, cluster, client::new_id(), Options::default());
     let (mut client, mut limit) = (open(), FIRST_READ_TIMEOUT);
     loop {
@@ -115,9 +122,7 @@ impl<P: Fn(Quorum)> Reporter<P> {
             Some(_) => return,
         }
         let name = &self.name;
-        let cause = refusal.as_deref();
-        let cause =
-            cause.unwrap_or("cannot reach a majority; run `indelible status` to check the members");
+        let cause = refusal.as_ref().unwrap_or(&self.no_majority);
         tracing::warn!(target: LOG_TARGET, "{name} is unavailable to this gateway: {cause}");
     }
 }

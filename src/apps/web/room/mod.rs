@@ -229,7 +229,7 @@ pub async fn serve(
     let monitor = GatewayMonitor::new(&watched.cloned().collect::<Vec<_>>());
     tokio::select! {
         () = serve_with(listener, clusters, settings, &monitor, ending) => Ok(()),
-        never = monitor.run() => match never {},
+        never = monitor.run(&[]) => match never {},
     }
 }
 

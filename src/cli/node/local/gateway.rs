@@ -15,6 +15,7 @@ use crate::cli::lock::signals::{ENDING, ended_by};
 use crate::cli::node::signals::Hangups;
 use crate::cluster::Cluster;
 use crate::services::table;
+use crate::text::invocation::CLUSTER_FLAGS;
 
 #[derive(clap::Args)]
 pub(super) struct GatewayArgs {
@@ -94,8 +95,9 @@ impl Gateway {
     /// Serves the cluster until `ending` is cancelled.
     pub(super) async fn serve(self, cluster: &Cluster, ending: &CancellationToken) {
         if self.is_on() {
-            web::serve(self.page, self.api, std::slice::from_ref(cluster), &self.hosts, ending)
-                .await;
+            let clusters = std::slice::from_ref(cluster);
+            let flags = [CLUSTER_FLAGS.to_string()];
+            web::serve(self.page, self.api, clusters, &flags, &self.hosts, ending).await;
         }
     }
 }

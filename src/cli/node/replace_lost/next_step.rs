@@ -12,6 +12,7 @@ use crate::client::{LinkError, Present, Probe, admin, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::server::membership::lost_store::{self, Answer, Calls, Evidence};
 use crate::server::membership::replacement::describe_wait;
+use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The next step of a member without a usable store.
 #[derive(Debug)]
@@ -101,7 +102,7 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
         let id = node.0;
         let line = format!(
             "node {id} has never been a member of this cluster, so there is no store to replace. \
-             To add it, run `indelible join {id} -f FILE --store DIR`"
+             To add it, run `{PROGRAM} join {id} {CLUSTER_FLAGS} --store DIR`"
         );
         return Err(Failure::new(Status::Usage, line));
     }
