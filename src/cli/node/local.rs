@@ -43,8 +43,9 @@ use crate::tools::local::process::{Output, Process};
 /// member. Later runs reuse them. Ctrl-C stops all members and keeps the directory.
 ///
 /// Each member runs as a separate process and logs to a file in the directory. Kill one to see how
-/// the others continue: `local` prints the command that restarts it, and keeps running as long as
-/// any member is up.
+/// the others continue: `local` prints the command that restarts it. With --web or --api, `local`
+/// keeps running even if all members have exited, so that its clients can continue after you
+/// restart the members. Otherwise it exits with status 69 when no member is left.
 ///
 /// With --web, `local` also serves the web UI, as `indelible web` does. The flags for the web UI
 /// and the API are not saved, so pass them on every run. The same applies to --commit and the fault
@@ -152,8 +153,8 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         }
         volume::warn_if_outside(&args.dir);
         client::pin_members(&cluster, Some(&file));
-        let interrupted = gateway.interrupted()?;
         SuggestedFlags { file: Some(&file), ..SuggestedFlags::default() }.install(&cluster);
+        let interrupted = gateway.interrupted()?;
         recording::remove_leftovers(&args.dir, &cluster)?;
         let mut journal = match page {
             Some(_) => recording::begin(&args.dir, &cluster)?,
@@ -162,10 +163,17 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let mut nodes = start_all(args, &cluster, &file)?;
         let terminal_closed = gateway.terminal_closed()?;
         let instructions = instructions(args, &cluster, &file, &gateway);
+        let waiting_line = gateway.waiting_line();
         let supervising = async {
             wait_for_start(&cluster, &mut nodes).await;
             announce(args, &cluster, &mut nodes, &instructions).await?;
-            watch(args, &cluster, &mut nodes, &mut journal).await
+            watch(args, &cluster, &mut nodes, &mut journal).await?;
+            let Some(line) = waiting_line else {
+                return Err(Failure::new(Status::Unavailable, "all members have exited"));
+            };
+            // Open tabs and API clients reconnect as soon as the user has restarted the nodes.
+            write_line(&line)?;
+            std::future::pending().await
         };
         let ending = CancellationToken::new();
         let watching = async {
@@ -466,7 +474,7 @@ fn start(
         .map_err(|error| Failure::system(&error))
 }
 
-/// Reports members that exit, and fails when none is left, whoever has started them.
+/// Reports members that exit, and returns when none is left, whoever has started them.
 async fn watch(
     args: &LocalArgs,
     cluster: &Cluster,
@@ -483,7 +491,7 @@ async fn watch(
     while is_any_running(&args.dir, cluster).await {
         sleep(RESTARTED_POLL_INTERVAL).await;
     }
-    Err(Failure::new(Status::Unavailable, "all members have exited"))
+    Ok(())
 }
 
 /// Whether any member runs. An open store shows even a member that is starting or paused. Only a

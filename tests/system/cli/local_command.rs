@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("cli::local_command::one_command_serves_the_page_and_the_api", one_command),
         test("cli::local_command::mistakes_get_a_remedy", mistakes),
         test("cli::local_command::local_runs_until_its_last_member_exits", restarted),
+        test("cli::local_command::a_gateway_keeps_local_running_without_members", gateway_stays),
         test("cli::local_command::sighup_reloads_the_secrets", hangup),
     ]
 }
@@ -125,6 +126,32 @@ async fn restarted() -> Result<(), Failed> {
     assert!(local.is_alive());
     drop(members);
     assert_eq!(local.ended().await?.code(), Some(69));
+    Ok(())
+}
+
+/// Fails if `local` exits with its last member although it serves only the page or only the API, if
+/// it does not report that it is waiting, or if it no longer stops on Ctrl-C.
+async fn gateway_stays() -> Result<(), Failed> {
+    for (flag, subject) in [("--web", "The web UI is"), ("--api", "The API is")] {
+        let (folder, ports) = (data()?, Ports::reserve(2)?);
+        let (node, gateway) = (ports.port(0), ports.port(1));
+        let line =
+            format!("indelible local team --members 1 --port {node} {flag} 127.0.0.1:{gateway}");
+        let (local, printed, mut lines) = start_with(folder.path(), &line)?;
+        http::wait_for(gateway, "/readyz", 200).await?;
+
+        let process: i32 = printed[0].rsplit(' ').next().unwrap_or_default().parse()?;
+        kill_process(Pid::from_raw(process).ok_or("a process")?, Signal::KILL)?;
+        let restart = lines.next().ok_or("it ended")??;
+        let waiting = lines.next().ok_or("it ended")??;
+        assert!(waiting.starts_with(&format!("All nodes have exited. {subject}")), "{waiting}");
+        http::wait_for(gateway, "/readyz", 503).await?;
+
+        let node = typed(folder.path(), &restart)?.start()?;
+        http::wait_for(gateway, "/readyz", 200).await?;
+        node.stop(Signal::INT).await?;
+        local.stop(Signal::INT).await?;
+    }
     Ok(())
 }
 

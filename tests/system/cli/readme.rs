@@ -9,7 +9,8 @@ use libtest_mimic::{Failed, Trial};
 use tempfile::TempDir;
 
 use super::terminal::Terminal;
-use crate::support::need::Need::{Network, Program};
+use crate::support::browser::Browser;
+use crate::support::need::Need::{self, Network, Program};
 use crate::support::{PROGRAM, Run, command, data, indelible, test_if, until};
 
 const README: &str = include_str!("../../../README.md");
@@ -17,7 +18,8 @@ const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
 
 pub(super) fn tests() -> Vec<Trial> {
     // The documented ports are fixed, so the test needs its own network.
-    let needs = &[Network, Program("curl"), Program("make")];
+    let needs =
+        &[Network, Program("curl"), Program("make"), Need::Browser, Program("chromedriver")];
     vec![
         Trial::test("cli::readme::the_master_script_runs", master),
         test_if("cli::readme::readme_and_tutorial_run_in_order", needs, journey),
@@ -111,9 +113,53 @@ async fn journey() -> Result<(), Failed> {
     let install = TUTORIAL.split("```sh\n").nth(1).and_then(|rest| rest.lines().next());
     checkout.shell(install.ok_or("no installation")?).run()?.success()?;
     let mut cluster = Terminal::start(checkout.shell("make run"))?;
-    cluster.read_through("Ctrl-C stops")?;
+    let banner = cluster.read_through("Ctrl-C stops")?;
     checkout.shell("~/.cargo/bin/indelible kv get -f data/team color").run()?.prints(0, "blue")?;
-    cluster.interrupt().map(drop)
+    kill_all_nodes(&checkout, cluster, &banner)
+}
+
+/// Kills all nodes while a tab is open, sends a message from that tab, and pastes the commands that
+/// `make run` prints. Fails unless the tab then shows the earlier messages, and its own once.
+fn kill_all_nodes(checkout: &Checkout, mut cluster: Terminal, banner: &str) -> Result<(), Failed> {
+    let page = rest_of_line(banner, "The room is open at ")?;
+    let browser = Browser::start()?;
+    browser.go(page)?;
+    browser.join("cleo")?;
+    browser.say("before the crash")?;
+
+    for (_, process) in banner.lines().filter_map(|line| line.split_once(" is process ")) {
+        checkout.shell(&format!("kill -9 {process}")).run()?.success()?;
+    }
+    let mut report = cluster.read_through("All nodes have exited")?;
+    if !report.contains("cannot reach a majority") {
+        report += &cluster.read_through("cannot reach a majority")?;
+    }
+    browser.submit("#text", "during the outage")?;
+    browser.sees("body", "0 of 3 nodes are up. New messages are queued.")?;
+
+    let restarts = report.lines().filter_map(|line| line.split_once("in another terminal: "));
+    let nodes = restarts.map(|(_, line)| Terminal::start(checkout.shell(line)));
+    let mut nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    assert_eq!(nodes.len(), 3, "{report}");
+    for node in &mut nodes {
+        node.read_through("is ready")?;
+    }
+    let status = rest_of_line(&report, "cannot reach a majority; run `")?.split('`').next();
+    checkout.shell(status.unwrap_or_default()).run()?.prints(0, "127.0.0.1:7102")?;
+
+    browser.slot_of("during the outage")?;
+    browser.say("after the restart")?;
+    let shown = browser.lines()?;
+    let texts = shown.as_array().into_iter().flatten().filter_map(|line| line[2].as_str());
+    let texts: Vec<&str> = texts.collect();
+    let last = ["still here", "before the crash", "during the outage", "after the restart"];
+    assert!(texts.starts_with(&["pasted"]) && texts.ends_with(&last), "{texts:?}");
+
+    // A new visitor finds the same room.
+    browser.go(page)?;
+    browser.slot_of("after the restart")?;
+    assert_eq!(browser.lines()?, shown);
+    nodes.into_iter().chain([cluster]).try_for_each(|terminal| terminal.interrupt().map(drop))
 }
 
 fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {

@@ -72,6 +72,20 @@ impl Gateway {
         self.page.is_some() || self.api.is_some()
     }
 
+    /// Returns the line that is printed when the gateway outlives all nodes.
+    pub(super) fn waiting_line(&self) -> Option<String> {
+        let subject = match (&self.page, &self.api) {
+            (Some(_), Some(_)) => "The web UI and the API are",
+            (Some(_), None) => "The web UI is",
+            (None, Some(_)) => "The API is",
+            (None, None) => return None,
+        };
+        Some(format!(
+            "All nodes have exited. {subject} waiting for them: restart the nodes with the \
+             commands above, or press Ctrl-C to stop."
+        ))
+    }
+
     /// Resolves when a signal asks this process to end. For a gateway, SIGHUP means a reload.
     pub(super) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
         ended_by(if self.is_on() { &[Signal::INT, Signal::TERM] } else { &ENDING })

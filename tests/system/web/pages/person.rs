@@ -29,7 +29,7 @@ impl<'b> Person<'b> {
 
 impl Browser {
     /// Waits until a visible element of this selector contains the text.
-    pub(super) fn sees(&self, selector: &str, text: &str) -> Result<(), Failed> {
+    pub(crate) fn sees(&self, selector: &str, text: &str) -> Result<(), Failed> {
         let (selector, text) = (json!(selector), json!(text));
         self.wait_for(&format!(
             "[...document.querySelectorAll({selector})]
@@ -71,13 +71,13 @@ impl Browser {
     }
 
     /// Fills a field, and presses Enter.
-    pub(super) fn submit(&self, field: &str, text: &str) -> Result<(), Failed> {
+    pub(crate) fn submit(&self, field: &str, text: &str) -> Result<(), Failed> {
         self.fill(field, text)?;
         self.press(&ENTER.to_string())
     }
 
     /// Answers the page's question for a name.
-    pub(super) fn join(&self, name: &str) -> Result<(), Failed> {
+    pub(crate) fn join(&self, name: &str) -> Result<(), Failed> {
         self.submit("#name", name)?;
         self.sees("#me", &format!("You are {name}"))?;
         self.sees_no("#naming")
@@ -92,13 +92,13 @@ impl Browser {
     }
 
     /// Sends a line, waits until the log has it, and returns its slot.
-    pub(super) fn say(&self, text: &str) -> Result<u64, Failed> {
+    pub(crate) fn say(&self, text: &str) -> Result<u64, Failed> {
         self.submit("#text", text)?;
         self.slot_of(text)
     }
 
     /// Waits until the log has a line, and returns its slot.
-    pub(super) fn slot_of(&self, text: &str) -> Result<u64, Failed> {
+    pub(crate) fn slot_of(&self, text: &str) -> Result<u64, Failed> {
         let line = format!(
             "[...document.querySelectorAll('#lines .text')].find(it => it.textContent === {})",
             json!(text)
@@ -135,7 +135,7 @@ impl Browser {
     }
 
     /// Returns the log as the page shows it: slots, names and texts.
-    pub(super) fn lines(&self) -> Result<Value, Failed> {
+    pub(crate) fn lines(&self) -> Result<Value, Failed> {
         self.run(
             "return [...document.querySelectorAll('#lines li[id]')].map(it =>
                 [Number(it.id), ...['b', '.text'].map(part => it.querySelector(part).textContent)])",
