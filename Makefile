@@ -35,11 +35,14 @@ run:
 	@$(MAKE) --no-print-directory build
 	@exec $(BINARY) local data/team --service all --web --api
 
-## Kills nodes under load, then checks their disks to prove that no message is lost.
+## Kills nodes and cuts their power under load, and checks that no message is lost.
+# Status 69 means that this system cannot run `demo power`, which has then printed the reason.
 demo:
 	@echo "Building. The first build takes several minutes; later builds take seconds."
 	@$(MAKE) --no-print-directory build
 	@$(BINARY) demo kill
+	@echo
+	@$(BINARY) demo power || { status=$$?; [ $$status -eq 69 ] || exit $$status; }
 
 TEST = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) $(TIER_ENV) $(CARGO) test --locked
 OTHER_TESTS = --test '*' --examples

@@ -47,7 +47,7 @@ pub(crate) mod cli {
     pub use crate::cli::apps::demo::{DemoArgs, KillArgs, LiveArgs, LockPlayArgs, LostDiskArgs};
     pub use crate::cli::apps::demo::{PlaceArgs, Play, PollPlayArgs, ViewsArgs};
     pub use crate::cli::apps::master::MasterArgs;
-    use crate::cli::apps::program;
+    use crate::cli::apps::{self, demo::DemoCommand, program};
     use crate::cli::{Failure, run_with};
 
     pub type Demo<'d> = &'d dyn Fn(DemoArgs, PathBuf) -> Result<(), Failure>;
@@ -55,7 +55,12 @@ pub(crate) mod cli {
 
     #[must_use]
     pub fn main(master: Master<'_>, demo: Demo<'_>) -> ExitCode {
-        run_with(&|it, log| master(it.args, program()?, log), &|it| demo(it.args, program()?))
+        let run_demo = |command: DemoCommand| match command.demo {
+            apps::demo::Demo::Released(play) => demo(DemoArgs { play }, program()?),
+            // The caller's handler cannot receive a demo that `Play` lacks.
+            apps::demo::Demo::Power(_) => apps::demo::run(command),
+        };
+        run_with(&|it, log| master(it.args, program()?, log), &run_demo)
     }
 }
 

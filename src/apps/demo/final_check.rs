@@ -1,4 +1,4 @@
-//! The end of `demo kill` and `demo lost-disk`: counts the acknowledged messages on each disk.
+//! The final check of the demos `kill`, `power` and `lost-disk`: counts the messages on each disk.
 //!
 //! A node fsyncs a vote at once, but marks the slot as decided only with a later write. The tables
 //! of `audit` count marked slots, so after a kill they look like a loss. This count includes votes.
@@ -8,7 +8,7 @@ use std::io::Write;
 use std::path::Path;
 
 use super::harness::{DemoHarness, WAIT_TIMEOUT};
-use super::{Error, program, proof, refuted};
+use super::{Error, Options, program, proof, refuted};
 use crate::tools::audit::{FULLY_PROVED, Invariant};
 use crate::tools::load::storm::Acknowledgement;
 
@@ -20,8 +20,20 @@ struct Disk {
     held: BTreeSet<String>,
 }
 
+/// Whether to print the number of messages on each disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Table {
+    Shown,
+    Omitted,
+}
+
 /// Kills all replicas, and compares their disks with the clients' acknowledgements.
-pub(super) async fn run(harness: DemoHarness<'_>, program: &Path) -> Result<(), Error> {
+pub(super) async fn run(
+    harness: DemoHarness<'_>,
+    options: &Options,
+    table: Table,
+) -> Result<(), Error> {
+    let program = &options.program;
     let (mut cluster, acknowledgements, out) = harness.end().await?;
     // A replica that lags is no error, but its row in the table would look like one.
     cluster.ready(WAIT_TIMEOUT).await?;
@@ -33,10 +45,21 @@ pub(super) async fn run(harness: DemoHarness<'_>, program: &Path) -> Result<(), 
         disks.push(Disk::read(program, cluster.folder(), store)?);
     }
     let acknowledged = BTreeSet::from_iter(acknowledgements.iter().map(Acknowledgement::line));
-    print_table(out, &disks, &acknowledged)?;
+    if table == Table::Shown {
+        print_table(out, &disks, &acknowledged)?;
+    }
 
     let audited = proof::audit_acknowledged(program, &cluster, &acknowledgements)?;
     print_audit(out, &audited)?;
+    if options.keep {
+        writeln!(
+            out,
+            "  To repeat the audit, run that command in {}.",
+            cluster.folder().display()
+        )?;
+    } else {
+        writeln!(out, "  The demo deletes these files. To run the audit yourself, pass --keep.")?;
+    }
 
     let is_found = |line: &&String| {
         disks.iter().filter(|disk| disk.held.contains(*line)).count() >= cluster.cluster().quorum()
@@ -99,12 +122,12 @@ fn print_table(
              others to lag."
         )?;
     }
-    Ok(())
+    Ok(writeln!(out)?)
 }
 
 fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Error> {
     let invariants = Invariant::ALL.len();
-    writeln!(out, "\n  The audit checks the disks against {invariants} safety invariants:")?;
+    writeln!(out, "  The audit checks the disks against {invariants} safety invariants:")?;
     audited.print_verdict(out)?;
     if !audited.verdict().starts_with(FULLY_PROVED) {
         writeln!(

@@ -39,8 +39,13 @@ const OUTAGE: Duration = Duration::from_secs(1);
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
     let Options { data, keep, program, .. } = options.clone();
-    let cluster = LocalCluster::format(super::Options { data, keep, program }.local(NODES))?;
+    let common = super::Options { data, keep, program };
+    let cluster = LocalCluster::format(common.local(NODES))?;
     print_introduction(out, NODES)?;
+    writeln!(
+        out,
+        "This demo shows recovery from process crashes. For power failures, see `demo power`."
+    )?;
     let mut harness =
         DemoHarness::open(cluster, &options.program, Vec::new(), Loss::default(), out).await?;
     kill_the_leader(&mut harness).await?;
@@ -54,7 +59,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     for _ in 0..kills {
         kill_some(&mut harness, &mut rng).await?;
     }
-    final_check::run(harness, &options.program).await
+    final_check::run(harness, &common, final_check::Table::Shown).await
 }
 
 async fn kill_the_leader(harness: &mut DemoHarness<'_>) -> Result<(), Error> {

@@ -47,7 +47,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     kill_original_member(&mut harness, lost).await?;
     writeln!(harness.out, "\nStep 4: restore a node from an outdated copy of its disk")?;
     restore_old_copy(&mut harness, lost).await?;
-    final_check::run(harness, &options.program).await
+    final_check::run(harness, options, final_check::Table::Shown).await
 }
 
 /// Wipes the leader's store, and replaces that member with an empty store at another port.

@@ -12,6 +12,7 @@ pub mod live;
 pub mod locks;
 pub mod lost_disk;
 pub mod polls;
+pub(crate) mod power;
 mod program;
 pub mod proof;
 mod trace_reader;

@@ -7,19 +7,29 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 use super::program;
-use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, views};
+use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, power, views};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::volume;
 use crate::cli::node::local::commit::CommitArgs;
 use crate::tools::blocking::Blocking;
 use crate::tools::local::local_cluster::COMMIT_FLAG;
 
+/// Run a demo in which nodes on this machine fail and recover.
 #[derive(clap::Args)]
 pub(crate) struct DemoCommand {
-    #[command(flatten)]
-    pub(crate) args: DemoArgs,
+    #[command(subcommand)]
+    pub(crate) demo: Demo,
     #[command(flatten)]
     commit: CommitArgs,
+}
+
+// `Play` is a released enum, so newer demos are listed here.
+#[derive(Subcommand)]
+pub(crate) enum Demo {
+    #[command(flatten)]
+    Released(Play),
+    #[command(about = "Cut the power while clients write, so that all unsynced data is lost")]
+    Power(PowerArgs),
 }
 
 /// Run a demo in which nodes on this machine fail and recover.
@@ -76,6 +86,24 @@ pub struct KillArgs {
     /// Number of additional rounds that kill random nodes, after the scripted failures
     #[arg(long, env = "INDELIBLE_KILLS", default_value_t = 5)]
     pub kills: u32,
+}
+
+/// Cut the power while clients write, so that all unsynced data is lost.
+///
+/// The demo intercepts the fsync calls of five nodes, and copies each file when it is fsynced. To
+/// simulate a power failure, it kills nodes and sets their files back to these copies. A majority
+/// loses power first, and then all nodes do. No acknowledged message may be lost. As a control, the
+/// demo then cuts the power to a cluster whose disks ignore fsync, which must lose messages.
+///
+/// The demo does not need root, but it needs seccomp user notification (Linux 5.5 or later). Exits
+/// with status 69 if that is unavailable, and with status 70 after any other failure.
+#[derive(clap::Args)]
+pub(crate) struct PowerArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// Seed for choosing which followers lose power together with the leader [default: random]
+    #[arg(long, env = "INDELIBLE_SEED")]
+    seed: Option<u64>,
 }
 
 /// Kill and pause lock holders, and provoke a deadlock.
@@ -179,20 +207,51 @@ pub struct ViewsArgs {
     pub seed: Option<u64>,
 }
 
-pub(crate) fn run(DemoCommand { args, commit }: DemoCommand) -> Result<(), Failure> {
-    COMMIT_FLAG.get_or_init(|| commit.node_flag(matches!(args.play, Play::Kill(_))));
+pub(crate) fn run(DemoCommand { demo, commit }: DemoCommand) -> Result<(), Failure> {
+    let is_sled_default = matches!(demo, Demo::Released(Play::Kill(_)) | Demo::Power(_));
+    COMMIT_FLAG.get_or_init(|| commit.node_flag(is_sled_default));
+    match demo {
+        Demo::Released(released) => run_released(released),
+        Demo::Power(args) => run_power(args),
+    }
+}
+
+fn run_power(PowerArgs { place, seed }: PowerArgs) -> Result<(), Failure> {
+    let disks = power::Disks::attach().map_err(|error| match error {
+        power::SetupError::Unsupported(_) => Failure::new(Status::Unavailable, error)
+            .and("The demo did not run, so it shows nothing"),
+        power::SetupError::System(_) => Failure::new(Status::Internal, error),
+    })?;
+    if place.keep {
+        volume::warn_if_outside(&place.data);
+    }
+    let options = demo::Options { data: place.data, keep: place.keep, program: program()? };
+    let seed = seed.unwrap_or_else(random_seed);
+    let mut out = io::stdout();
+    let tasks = tokio::task::LocalSet::new();
+    let run = tasks.run_until(power::play(&options, seed, &disks, &mut out));
+    crate::cli::runtime()?.wait_for(run).map_err(|error| match error {
+        demo::Error::System(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            Failure::system(&error)
+        }
+        // Callers treat status 69 as a skip, so even a node that cannot restart must not cause it.
+        error => Failure::new(Status::Internal, error),
+    })
+}
+
+fn run_released(released: Play) -> Result<(), Failure> {
     let (Play::Kill(KillArgs { place, .. })
     | Play::Live(LiveArgs { place, .. })
     | Play::Lock(LockPlayArgs { place })
     | Play::LostDisk(LostDiskArgs { place })
     | Play::Poll(PollPlayArgs { place })
-    | Play::Views(ViewsArgs { place, .. })) = &args.play;
+    | Play::Views(ViewsArgs { place, .. })) = &released;
     if place.keep {
         volume::warn_if_outside(&place.data);
     }
     let (runtime, program) = (crate::cli::runtime()?, program()?);
     let tasks = tokio::task::LocalSet::new();
-    runtime.wait_for(tasks.run_until(play(args.play, program))).map_err(|error| match error {
+    runtime.wait_for(tasks.run_until(play(released, program))).map_err(|error| match error {
         demo::Error::Rig(error) => Failure::from(error),
         demo::Error::System(error) => Failure::system(&error),
         demo::Error::Refuted(_) => Failure::new(Status::Internal, error),

@@ -18,13 +18,17 @@ use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::support::{Child, PROGRAM, Run, command, data, entries, test, until};
+use crate::support::need::Need;
+use crate::support::{Child, PROGRAM, Run, command, data, entries, test_if, until};
 
 const PAGE: &str = include_str!("../../../docs/demonstrations.md");
 const CHAT_PAGE: &str = include_str!("../../../docs/chat.md");
 
 /// The end of a section, as the page gives it, except for the removal of the folder.
 const END: &str = "kill $(jobs -p); wait";
+
+/// The line that the page tells the reader to wait for after starting `indelible local`.
+const READY: &str = "Ctrl-C stops ...";
 
 /// The line that the shell prints after each command.
 const DONE: &str = "<done>\n";
@@ -37,7 +41,11 @@ pub(crate) fn tests() -> Vec<Trial> {
     let introduction = sections.next().unwrap_or_default();
     let section = |text: &'static str| {
         let name = text.lines().next().unwrap_or_default().to_lowercase().replace(' ', "_");
-        test(&format!("cli::demonstrations::{name}"), async move || run(introduction, text).await)
+        let needs: &[Need] =
+            if text.contains("$ indelible demo power") { &[Need::SeccompListener] } else { &[] };
+        test_if(&format!("cli::demonstrations::{name}"), needs, async move || {
+            run(introduction, text).await
+        })
     };
     let chat = CHAT_PAGE.trim_start_matches("# ").split("\n## ").take(1);
     sections.chain(chat).map(section).collect()
@@ -48,6 +56,10 @@ fn steps(text: &'static str) -> Vec<Step> {
     let blocks = text.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
     for line in blocks.flat_map(str::lines) {
         match (line.strip_prefix("$ "), steps.last_mut()) {
+            (Some(command), _) if command.starts_with("indelible local ") => {
+                steps.push((command, vec![READY]));
+            }
+            (None, Some(_)) if line == READY => (),
             (Some(command), _) => steps.push((command, Vec::new())),
             (None, Some((_, output))) if line != "..." => output.push(line),
             (None, _) => (),

@@ -1,4 +1,4 @@
-//! Tests of `demo kill`, which `make demo` runs, and of what all demos share.
+//! Tests of `demo kill`, and of what all demos share.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -25,7 +25,7 @@ pub(super) fn tests() -> Vec<Trial> {
 }
 
 /// Returns the words of a line that are numbers.
-fn numbers(line: &str) -> Vec<usize> {
+pub(super) fn numbers(line: &str) -> Vec<usize> {
     line.split_whitespace().filter_map(|word| word.parse().ok()).collect()
 }
 
@@ -40,7 +40,8 @@ fn story() -> Result<(), Failed> {
     };
     assert!(introduction.contains("fsyncs its vote to its write-ahead log in sled"), "{out}");
     assert!(majority.contains("Only 2 of 5 nodes are up"), "{out}");
-    assert!(audit.ends_with("proved: 5 stores of 5 members"), "{out}");
+    assert!(audit.contains("  proved: 5 stores of 5 members\n"), "{out}");
+    assert!(audit.ends_with("pass --keep."), "{out}");
     assert_eq!(random.lines().count(), 1 + 3, "one line for each random kill:\n{out}");
 
     let recoveries = |step: &str| -> Vec<Vec<usize>> {

@@ -4,6 +4,7 @@
 mod advice;
 mod bad_input;
 mod bench;
+mod demo_power;
 mod demonstrations;
 mod demos;
 mod diagnosis;
@@ -25,6 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         advice::tests(),
         bad_input::tests(),
         bench::tests(),
+        demo_power::tests(),
         demonstrations::tests(),
         demos::tests(),
         diagnosis::tests(),

@@ -14,7 +14,7 @@ use libtest_mimic::{Failed, Trial};
 use super::control_groups::ControlGroups;
 use super::home::Home;
 use super::released::{self, Release};
-use super::{Run, command, scale};
+use super::{Run, command, exit, indelible, scale};
 
 /// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
 /// lets a test page inspect the page under test.
@@ -64,6 +64,8 @@ pub(crate) enum Need {
     Kubernetes,
     /// An optimized build of the binary under test, which the full tier provides.
     OptimizedBuild,
+    /// Seccomp user notification, without which `demo power` exits with status 69.
+    SeccompListener,
 }
 
 impl Need {
@@ -92,6 +94,7 @@ impl Need {
                     .all(|program| Path::new(KUBERNETES).join(program).is_file())
             }
             Need::OptimizedBuild => scale::is_optimized(),
+            Need::SeccompListener => !is_power_demo_unavailable(),
         }
     }
 
@@ -115,6 +118,9 @@ impl Need {
             Need::Compose => ("Docker Compose 2", INSTALL),
             Need::Kubernetes => ("Kubernetes", "install micromamba, and run `.ci/deps` as root"),
             Need::OptimizedBuild => ("an optimized build", "run `make test COUNTS=full`"),
+            Need::SeccompListener => {
+                ("seccomp user notification", "run `indelible demo power` for the reason")
+            }
         };
         format!("{what} ({remedy})")
     }
@@ -125,6 +131,15 @@ impl Need {
     fn is_optional(self) -> bool {
         matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups)
     }
+}
+
+/// Returns whether `demo power` reports that it cannot run here. Its output is a closed pipe, so it
+/// otherwise exits at its first line, before it creates a cluster.
+fn is_power_demo_unavailable() -> bool {
+    let Ok((reader, writer)) = std::io::pipe() else { return false };
+    drop(reader);
+    let output = indelible("demo power").stdout(writer).run();
+    output.is_ok_and(|output| output.status == exit::UNAVAILABLE)
 }
 
 /// Returns a command that runs the program as the first process of a container. The program's

@@ -2,7 +2,8 @@
 //!
 //! All other system tests run in the full tier, or when they are selected by name. A test belongs
 //! in the quick tier only if its result does not depend on the machine's speed, and if it needs
-//! nothing but the tools that build the project.
+//! nothing but the tools that build the project. The tests of `demo power` also need a feature of
+//! the kernel, and are skipped in a sandbox that lacks it.
 
 use libtest_mimic::{Arguments, Failed, Trial};
 
@@ -10,7 +11,9 @@ use super::need::{self, Need};
 use super::{Run, command, scale};
 
 const QUICK: &[&str] = &[
-    // Durability, and kill-and-restart in both commit modes.
+    // Durability: power failures and kill-and-restart, in both commit modes.
+    "cli::demo_power::only_the_control_loses_messages_in_sled_mode",
+    "cli::demo_power::only_the_control_loses_messages_in_tail_mode",
     "consensus::random_kills::nothing_acknowledged_is_lost",
     "consensus::random_kills::nothing_acknowledged_is_lost_with_commits_in_sled",
     "storage::node_disk::a_store_changes_its_commit_mode_at_a_restart",
@@ -63,13 +66,14 @@ pub(crate) fn tests() -> Vec<Trial> {
     ]
 }
 
-/// Fails if a renamed test has dropped out of the quick tier, or if the tier could skip a test.
+/// Fails if a renamed test has dropped out of the quick tier, or if a test needs a further tool.
 fn quick_tests() -> Result<(), Failed> {
     let tests = crate::tests();
     for name in QUICK {
         assert!(tests.iter().any(|test| test.name() == *name), "no test is called {name}");
         for need in need::of(name) {
-            assert!(matches!(need, Need::Program("gcc" | "make")), "{name} needs {need:?}");
+            let is_allowed = matches!(need, Need::Program("gcc" | "make") | Need::SeccompListener);
+            assert!(is_allowed, "{name} needs {need:?}");
         }
     }
     Ok(())

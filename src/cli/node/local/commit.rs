@@ -6,7 +6,7 @@ use crate::cli::node::Commit;
 pub(crate) struct CommitArgs {
     /// Storage backend for the write-ahead log: `tail` (a preallocated file) or `sled` (an embedded
     /// database). Both fsync each write before it is acknowledged [default: `sled` for `indelible
-    /// master` and `indelible demo kill`, otherwise `tail`]
+    /// master`, `indelible demo kill` and `indelible demo power`, otherwise `tail`]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
     commit: Option<Commit>,
 }

@@ -1,0 +1,231 @@
+//! The demonstration of a power failure: nodes lose everything that they have not fsynced.
+//!
+//! With honest disks, no acknowledged message may be lost. The control then repeats the failure
+//! with disks that ignore fsync, and must lose messages. This shows that the demo can see a loss.
+
+mod disks;
+mod seccomp;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+use self::disks::LostData;
+pub(crate) use self::disks::{Disks, SetupError};
+use super::harness::{DemoHarness, names, print_introduction, replicas, wait_until};
+use super::{Error, Options, final_check, program, refuted};
+use crate::apps::master::counted;
+use crate::paxos::NodeId;
+use crate::tools::load::storm::Acknowledgement;
+use crate::tools::local::LocalCluster;
+use crate::wire::drop::Loss;
+
+const NODES: u16 = 5;
+
+/// The number of messages that the clients send before a power failure.
+const MESSAGES: usize = 100;
+
+/// How long the disks stall before the power fails. A node that replied before its fsync would use
+/// this time to acknowledge messages that no disk holds.
+const STALL: Duration = Duration::from_millis(200);
+
+/// Runs the demo and describes it on `out`. `seed` selects the followers that lose power with the
+/// leader. Must run on the main thread, which has attached the disks, inside a `LocalSet`.
+///
+/// # Errors
+///
+/// If a cluster cannot be created or does not recover, if honest disks lose an acknowledged
+/// message, or if the control loses none.
+pub(crate) async fn play(
+    options: &Options,
+    seed: u64,
+    disks: &Disks,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let demo = PowerDemo { options, disks };
+    let outcome = demo.run(seed, out).await;
+    // Any other error is then only a consequence of this one.
+    match disks.take_failure() {
+        Some(error) => Err(refuted(format!("cannot intercept an fsync call: {error}"))),
+        None => outcome,
+    }
+}
+
+struct PowerDemo<'d> {
+    options: &'d Options,
+    disks: &'d Disks,
+}
+
+impl PowerDemo<'_> {
+    async fn run(&self, seed: u64, out: &mut dyn Write) -> Result<(), Error> {
+        print_introduction(out, NODES)?;
+        writeln!(
+            out,
+            "The demo copies each file when a node fsyncs it. A power failure restores these \
+             copies.\nThis shows that acknowledged messages survive the loss of all unsynced file \
+             contents;\nit does not roll back directory entries or tear sectors."
+        )?;
+        self.run_with_honest_disks(seed, out).await?;
+        self.run_control(out).await
+    }
+
+    async fn run_with_honest_disks(&self, seed: u64, out: &mut dyn Write) -> Result<(), Error> {
+        let mut harness = self.start_cluster(out).await?;
+        writeln!(harness.out, "\nStep 1: cut the power to a majority (seed {seed})")?;
+        harness.wait_for_acks(MESSAGES).await?;
+        let leader = harness.announce_leader().await?;
+        let mut victims = replicas(&harness.cluster);
+        victims.retain(|node| *node != leader);
+        fastrand::Rng::with_seed(seed).shuffle(&mut victims);
+        victims.truncate(usize::from(NODES / 2));
+        victims.push(leader);
+        victims.sort();
+        let who = format!("{} (including the leader)", names(&victims));
+        self.fail_and_recover(&mut harness, &victims, &who).await?;
+
+        writeln!(harness.out, "\nStep 2: cut the power to all nodes at once")?;
+        harness.wait_for_acks(MESSAGES).await?;
+        let all = replicas(&harness.cluster);
+        self.fail_and_recover(&mut harness, &all, &format!("all {NODES} nodes")).await?;
+        final_check::run(harness, self.options, final_check::Table::Omitted).await
+    }
+
+    async fn start_cluster<'o>(&self, out: &'o mut dyn Write) -> Result<DemoHarness<'o>, Error> {
+        let cluster = LocalCluster::format(self.options.local(NODES))?;
+        DemoHarness::open(cluster, &self.options.program, Vec::new(), Loss::default(), out).await
+    }
+
+    /// Cuts the power to the victims, checks their disks, and restarts them.
+    async fn fail_and_recover(
+        &self,
+        harness: &mut DemoHarness<'_>,
+        victims: &[NodeId],
+        who: &str,
+    ) -> Result<(), Error> {
+        writeln!(harness.out, "  Stalling the disks of {who}; fsync no longer returns.")?;
+        self.stall(harness, victims).await?;
+        harness.cluster.kill_all(victims);
+        let in_flight = counted(harness.storm.unacknowledged(), "message");
+        writeln!(harness.out, "  The power fails; {in_flight} in flight.")?;
+        for victim in victims {
+            let lost = self.disks.roll_back(&harness.cluster.store(*victim))?;
+            writeln!(harness.out, "  Node {} lost {}.", victim.0, describe(&lost))?;
+        }
+        self.check_victims(harness, victims)?;
+        harness.restart(victims).await
+    }
+
+    /// Stalls the victims' disks while the clients keep sending.
+    async fn stall(&self, harness: &DemoHarness<'_>, victims: &[NodeId]) -> Result<(), Error> {
+        self.disks.stall(victims.iter().map(|node| harness.cluster.store(*node)).collect());
+        // On a busy machine, the next fsync may be far off. Nodes that never call fsync just keep
+        // acknowledging messages.
+        let enough = harness.storm.acknowledged() + MESSAGES;
+        wait_until("the nodes have stopped writing to their disks", || {
+            Ok(self.disks.has_waiting_call() || harness.storm.acknowledged() >= enough)
+        })
+        .await?;
+        tokio::time::sleep(STALL).await;
+        Ok(())
+    }
+
+    /// Checks that each acknowledged message can still be on a majority of the disks. This must
+    /// precede the restart, after which the victims would fetch lost messages from their peers.
+    fn check_victims(&self, harness: &DemoHarness<'_>, victims: &[NodeId]) -> Result<(), Error> {
+        let mut stores = Vec::new();
+        for victim in victims {
+            stores.push(self.read_store(&harness.cluster, *victim)?);
+        }
+        // The store of a running node cannot be read, so it is assumed to hold every message.
+        let survivors = usize::from(NODES) - victims.len();
+        let quorum = harness.cluster.cluster().quorum();
+        let mut lost = acknowledged_lines(harness);
+        lost.retain(|line| count_holders(&stores, line) + survivors < quorum);
+        match lost.first() {
+            None => Ok(()),
+            Some(example) => Err(refuted(format!(
+                "the power failure left {} on fewer than {quorum} disks, such as \"{example}\"",
+                counted(lost.len() as u64, "acknowledged message")
+            ))),
+        }
+    }
+
+    /// Cuts the power to a new cluster whose disks ignore fsync, and shows what is lost.
+    async fn run_control(&self, out: &mut dyn Write) -> Result<(), Error> {
+        writeln!(out, "\nControl: a new cluster on broken disks, which is EXPECTED to lose data")?;
+        let mut harness = self.start_cluster(out).await?;
+        self.disks.ignore_syncs();
+        writeln!(
+            harness.out,
+            "  The first message is acknowledged. From now on, the disks ignore fsync."
+        )?;
+        harness.wait_for_acks(MESSAGES).await?;
+        let all = replicas(&harness.cluster);
+        harness.cluster.kill_all(&all);
+        writeln!(harness.out, "  The power fails on all {NODES} nodes. Reading their disks.")?;
+        let mut stores = Vec::new();
+        for node in all {
+            self.disks.roll_back(&harness.cluster.store(node))?;
+            match self.read_store(&harness.cluster, node) {
+                Ok(messages) => stores.push(messages),
+                Err(_) => writeln!(
+                    harness.out,
+                    "  The store of node {} is unreadable, which does not count as a loss.",
+                    node.0
+                )?,
+            }
+        }
+        // An acknowledged message must be on at least one disk of every majority. A smaller set of
+        // disks may lack it although nothing is lost.
+        if stores.len() < harness.cluster.cluster().quorum() {
+            return Err(refuted("the control is inconclusive, because most stores are unreadable"));
+        }
+        let mut lost = acknowledged_lines(&harness);
+        let total = lost.len();
+        lost.retain(|line| count_holders(&stores, line) == 0);
+        let Some(example) = lost.first() else {
+            return Err(refuted("the control lost no message, so the demo may not detect a loss"));
+        };
+        writeln!(
+            harness.out,
+            "  `indelible inspect --held` finds {} of the {total} acknowledged messages on no \
+             disk.\n  For example, \"{example}\" (slot, client and text) is gone.",
+            lost.len()
+        )?;
+        if self.options.keep {
+            writeln!(harness.out, "  The stores are in {}.", harness.cluster.folder().display())?;
+        }
+        writeln!(
+            harness.out,
+            "\nResult: honest disks lost no acknowledged message. Broken disks lost {}, as \
+             expected.",
+            lost.len()
+        )?;
+        Ok(())
+    }
+
+    /// Returns the decided and accepted messages in the store of a dead node.
+    fn read_store(&self, cluster: &LocalCluster, node: NodeId) -> Result<BTreeSet<String>, Error> {
+        let store = cluster.store(node);
+        let args = ["inspect".as_ref(), store.as_os_str(), "--held".as_ref()];
+        let output = program::run(&self.options.program, cluster.folder(), args)?;
+        Ok(output.success("inspect")?.lines().map(str::to_owned).collect())
+    }
+}
+
+/// Returns the acknowledged messages as `inspect` prints them, in the order of acknowledgment.
+fn acknowledged_lines(harness: &DemoHarness<'_>) -> Vec<String> {
+    harness.storm.acknowledgements().iter().map(Acknowledgement::line).collect()
+}
+
+fn count_holders(stores: &[BTreeSet<String>], line: &str) -> usize {
+    stores.iter().filter(|store| store.contains(line)).count()
+}
+
+fn describe(lost: &LostData) -> String {
+    if lost.files.is_empty() {
+        return "nothing, because it had no unsynced data".to_owned();
+    }
+    let files: Vec<String> = lost.files.iter().map(|file| file.display().to_string()).collect();
+    format!("{} in {}", counted(lost.bytes, "unsynced byte"), files.join(", "))
+}
