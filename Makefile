@@ -33,7 +33,7 @@ build:
 run:
 	@echo "Building. The first build takes several minutes; later builds take seconds."
 	@$(MAKE) --no-print-directory build
-	@exec $(BINARY) local data/team --service all --web --api
+	@exec $(BINARY) local data/team --service all --web --api --commit sled
 
 ## Kills nodes and cuts their power under load, and checks that no message is lost.
 # Status 69 means that this system cannot run `demo power`, which has then printed the reason.
