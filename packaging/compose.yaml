@@ -26,6 +26,8 @@ x-node: &node
     <<: *cluster
     INDELIBLE_STORE: /var/lib/indelible/store
     INDELIBLE_LISTEN: 0.0.0.0:7000
+    # At `info`, a node logs each recovery and election. A --log flag would override the user's value.
+    INDELIBLE_LOG: ${INDELIBLE_LOG:-info}
     HEALTH_PATH: /readyz
 
 x-files: &files

@@ -24,6 +24,15 @@ spec:
   publishNotReadyAddresses: true
   ports: [{port: 7000}]
 ---
+# The members' defaults, which settings.yaml overrides. An entry under `env` or a flag would instead
+# override settings.yaml.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: indelible-member-defaults}
+data:
+  # Logs each recovery and election.
+  INDELIBLE_LOG: info
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: indelible}
@@ -71,7 +80,8 @@ spec:
             - --store=/var/lib/indelible/store
             - --listen=0.0.0.0:7000
             - --http=0.0.0.0:9700
-          envFrom: [{configMapRef: {name: indelible}}]
+          # If both set a variable, the last one wins.
+          envFrom: [{configMapRef: {name: indelible-member-defaults}}, {configMapRef: {name: indelible}}]
           env:
             - name: INDELIBLE_ID
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}

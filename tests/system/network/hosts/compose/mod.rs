@@ -25,8 +25,9 @@ const TOOLS: &str = "compose::cli_runs_each_part_in_the_users_folder";
 const SETTINGS: &str = "compose::settings_reach_the_page_and_the_api";
 const RESTORE: &str = "compose::a_backup_on_the_host_is_restored";
 const LIVE: &str = "compose::live_view_buttons_require_the_key";
+const LOGS: &str = "compose::nodes_log_at_info_unless_the_user_sets_a_level";
 
-pub(super) const NAMES: [&str; 6] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE];
+pub(super) const NAMES: [&str; 7] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE, LOGS];
 
 const NODES: [&str; 3] = ["node0", "node1", "node2"];
 
@@ -49,6 +50,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
             TOOLS => tools(&engine),
             SETTINGS => settings(engine).await,
             RESTORE => restore(engine).await,
+            LOGS => logs(engine).await,
             _ => live::buttons(engine).await,
         }
     }))
@@ -206,6 +208,39 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
     until("the API is ready", is_ready).await?;
     let log = engine.log("page");
     assert!(!log.contains("http://0.0.0.0") && !log.contains(SECRET), "{log}");
+    Ok(())
+}
+
+/// Fails if the nodes do not log their recovery and the election, if other services or commands in
+/// a node's container log more than before, or if the level in `.env` does not reach the nodes.
+async fn logs(mut engine: Engine) -> Result<(), Failed> {
+    engine.up().await?;
+    send(&engine, "first\n")?;
+    let has_election =
+        async || Ok(NODES.iter().any(|it| engine.log(it).contains("became the leader")));
+    until("a node logs its election", has_election).await?;
+    for node in NODES {
+        assert!(engine.log(node).contains("recovered"), "{}", engine.log(node));
+    }
+    for service in ["page", "cli", "pin", "restore"] {
+        assert!(engine.services[service]["environment"]["INDELIBLE_LOG"].is_null(), "{service}");
+    }
+    for line in ["status", "kv put a b", "lock a -- true", "backup --to /var/lib/indelible/backup"]
+    {
+        let output = engine.exec("node0", &format!("indelible {line}"))?.run()?;
+        assert!(output.status == 0 && !output.err.contains("INFO"), "{line}: {output:?}");
+    }
+
+    engine.down().await?;
+    let salvage = "backup --from-store /var/lib/indelible/store --to /var/lib/indelible/last";
+    let output = engine.run("node0", salvage)?.run()?;
+    assert!(output.status == 0 && !output.err.contains("INFO"), "{output:?}");
+
+    engine.set_env("INDELIBLE_LOG=warn")?;
+    engine.up().await?;
+    for node in NODES {
+        assert!(!engine.log(node).contains("INFO"), "{}", engine.log(node));
+    }
     Ok(())
 }
 

@@ -91,8 +91,9 @@ fn admission(operator: &Operator) -> Result<(), Failed> {
 /// Fails if a pod writes to its root or cannot read its Secret, if a member's name resolves only
 /// when it is ready, if the page or the API is open to all, if a drain may take both gateways, if a
 /// setting needs more than the printed commands, if a member without its volume needs an operator,
-/// if a pod that cannot start holds the recovery up, if a gateway outlives a restore, or if the
-/// first start or the restore pins no id.
+/// if a pod that cannot start holds the recovery up, if a gateway outlives a restore, if the first
+/// start or the restore pins no id, if the members log no election, or if their default log level
+/// reaches a gateway or overrides the one in `settings.yaml`.
 async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow("secret generic indelible-tokens").await?;
     operator.run(&format!("set +e{}", commands("secret generic indelible-tokens")?)).await?;
@@ -105,6 +106,11 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
         !logs.contains("Set --join-code") && !logs.contains("not on a persistent volume"),
         "{logs}"
     );
+    assert!(logs.contains("recovered") && logs.contains("became the leader"), "{logs}");
+    let level_in = |pod| format!("kubectl exec {pod} -- printenv INDELIBLE_LOG");
+    operator.expect(1, &level_in("deploy/indelible-gateway")).await?;
+    let status = operator.run("kubectl exec indelible-0 -- indelible status").await?;
+    assert!(!status.contains("INFO"), "{status}");
     let written = operator.expect(1, "kubectl exec indelible-0 -- touch /tmp/file").await?;
     assert!(written.contains("Read-only file system"), "{written}");
 
@@ -112,9 +118,11 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.run(&format!("kubectl wait --timeout=1m {budget}")).await?;
 
     operator.edit("settings.yaml", "HOST: indelible", "HOST: indelible,room.example")?;
+    operator.edit("settings.yaml", "\ndata:\n", "\ndata:\n  INDELIBLE_LOG: warn\n")?;
     operator.run("kubectl rollout restart statefulset/indelible").await?;
     let changed = operator.follow("rollout restart deployment").await?;
     assert_eq!(changed.matches(" deleted").count(), 3, "{changed}");
+    assert_eq!(operator.run(&level_in("indelible-0")).await?, "warn\n");
     let hosts = "kubectl exec deploy/indelible-gateway -- printenv INDELIBLE_WEB_HOST";
     operator.run(&format!("until {hosts} | grep room.example; do sleep 0.1; done")).await?;
 
