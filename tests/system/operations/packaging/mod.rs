@@ -33,6 +33,10 @@ pub(crate) fn tests() -> Vec<Trial> {
             "operations::packaging::rollout_restarts_pods_only_when_safe",
             rollout::choices,
         ),
+        Trial::test(
+            "operations::packaging::rollout_advises_a_restart_once_after_a_minute",
+            rollout::restart_advice,
+        ),
         test("operations::packaging::pin_does_not_overwrite_a_different_id", scripts::pin),
         test("operations::packaging::save_keeps_old_backups_only_of_other_clusters", scripts::save),
         test("operations::packaging::a_nightly_job_waits_for_the_id", scripts::late_members),

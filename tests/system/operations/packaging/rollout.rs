@@ -1,4 +1,4 @@
-//! A table of the pod that `packaging/kubernetes/rollout` replaces, for the states of all pods.
+//! Tests which pod `packaging/kubernetes/rollout` replaces, and when it advises a restart.
 
 use libtest_mimic::Failed;
 
@@ -16,6 +16,32 @@ const ONE_ROUND: &str = r#"
     date() { echo 0; }
     sleep() { exit; }
     . packaging/kubernetes/rollout"#;
+
+/// Runs the script on a simulated clock, and prints the time after each round. Each argument has
+/// the pods of one round, and a round takes 20 seconds.
+const ROUNDS: &str = r#"
+    now=0
+    for pods; do
+        eval "pods_at_$now=\$pods"
+        now=$((now + 20))
+    done
+    end=$now now=0
+    set --
+    kubectl() {
+        case "$1 $2" in
+            "get statefulset") echo "1 1 3 new" ;;
+            "get pods") eval "echo \"\$pods_at_$now\"" ;;
+        esac
+    }
+    date() { echo "$now"; }
+    sleep() {
+        echo "time $now"
+        now=$((now + 20))
+        [ "$now" -lt "$end" ] || exit 0
+    }
+    . packaging/kubernetes/rollout"#;
+
+const RESTART_ALL: &str = "kubectl delete pod -l app=indelible";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
@@ -58,7 +84,7 @@ impl Pod {
 }
 
 /// Fails if a crashed pod keeps its old revision, if a running member is stopped while another is
-/// not ready, or if the script waits without a reason, or advises to restart ready members.
+/// not ready, or if the script waits without a reason, or advises a restart at once.
 pub(super) fn choices() -> Result<(), Failed> {
     for count in [3, 5] {
         for row in 0..PODS.len().pow(count) {
@@ -97,9 +123,46 @@ fn check(pods: &[Pod]) -> Result<(), Failed> {
             assert_eq!(said.matches("waiting for indelible-").count(), unready, "{pods:?}: {said}");
             let is_held_back = pods.iter().any(|pod| pod.is_outdated && pod.state != State::Absent);
             assert_eq!(said.contains("could lose its quorum"), is_held_back, "{pods:?}: {said}");
-            let restarts_all = said.contains("kubectl delete pod -l app=indelible");
-            assert_eq!(restarts_all, unready == pods.len(), "{pods:?}: {said}");
+            assert!(!said.contains(RESTART_ALL), "{pods:?}: {said}");
         }
     }
     Ok(())
+}
+
+/// Fails if the advice to restart all members comes during a healthy start, comes twice or never,
+/// or counts time in which a member was ready, could not be scheduled, or was being replaced.
+pub(super) fn restart_advice() -> Result<(), Failed> {
+    let pod = |state, id| Pod { state, is_outdated: false }.line(id);
+    let all = |state| (0..3).map(|id| pod(state, id)).collect::<String>();
+    let beside_unready =
+        |first: &str| [first, &pod(State::Unready, 1), &pod(State::Down, 2)].concat();
+    let (absent, down, unready) = (&all(State::Absent), &all(State::Down), &all(State::Unready));
+
+    assert_eq!(advice_times(&[absent, down, unready, &all(State::Ready)])?, [0; 0]);
+    assert_eq!(advice_times(&[absent, down, unready, unready, down, unready, down])?, [60]);
+
+    let one_ready = &beside_unready(&pod(State::Ready, 0));
+    let unschedulable = &beside_unready("indelible-0,new,,Pending,,,False\n");
+    let replaced = &beside_unready(&Pod { state: State::Down, is_outdated: true }.line(0));
+    for pods in [one_ready, unschedulable, replaced] {
+        assert_eq!(advice_times(&[pods; 6])?, [0; 0], "{pods}");
+        assert_eq!(advice_times(&[down, down, pods, down, down, down, down])?, [100], "{pods}");
+    }
+
+    // The advice is not repeated after the cluster has had a ready member again.
+    assert_eq!(advice_times(&[down, down, down, down, one_ready, down, down, down, down])?, [60]);
+    Ok(())
+}
+
+/// Returns the times, in seconds, at which the script advises a restart of all members.
+fn advice_times(rounds: &[&String]) -> Result<Vec<u32>, Failed> {
+    let mut shell = command("sh", "-c");
+    shell.args([ROUNDS, "rollout"]).args(rounds).current_dir(env!("CARGO_MANIFEST_DIR"));
+    let said = shell.run()?.success()?;
+    let mut times = Vec::new();
+    for after_advice in said.split(RESTART_ALL).skip(1) {
+        let time = after_advice.lines().find_map(|line| line.strip_prefix("time "));
+        times.push(time.ok_or("the round did not end")?.parse()?);
+    }
+    Ok(times)
 }
