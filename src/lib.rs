@@ -1,9 +1,13 @@
-//! A durable, replicated log based on Multi-Paxos.
+//! Persistent, recoverable Multi-Paxos.
+//!
+//! Each acceptor fsyncs its promises and votes to a sled-backed write-ahead log before it replies.
+//! A crashed node recovers from that log, and fills its holes through learner sync. A chat room,
+//! locks, polls and keys run on top, and so can your own service.
 //!
 //! You write a deterministic [`StateMachine`], and Indelible applies the same commands to it, in
 //! the same order, on every node of a cluster. A command is acknowledged only after a majority of
-//! the nodes have written it to disk with fsync, so acknowledged commands survive crashes and
-//! restarts. The cluster stays available as long as a majority of its nodes can communicate.
+//! the nodes have it on disk. The cluster stays available as long as a majority of its nodes can
+//! communicate.
 //!
 //! # Example
 //!
@@ -75,17 +79,17 @@
 //!
 //! | Task | API |
 //! |---|---|
+//! | Learn how the protocol works | [`paxos`], [`paxos::durable`] |
 //! | Write a service | [`StateMachine`], [`Context`], [`Archive`] |
 //! | Test a service | [`rsm::check()`], [`rsm::check_upgrade`] |
 //! | Define a cluster | [`Cluster`], [`NodeId`] |
 //! | Run a node | [`Storage`], and [`server::run_member`] or [`Server`] |
 //! | Add or replace a member | [`server::join`], [`server::format_replacement`] |
 //! | Send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
-//! | Store values by key | [`services::kv::KvClient`] |
 //! | Acquire locks | [`services::lock::client::LockClient`] |
+//! | Store values by key | [`services::kv::KvClient`] |
 //! | Encrypt connections | [`net::tls`] |
 //! | Recover from a lost majority | [`tools::backup::Stores`] |
-//! | Learn how the protocol works | [`paxos`], [`paxos::durable`] |
 //!
 //! Topics have no Rust client. Use the HTTP API instead, as described in `docs/topics.md`.
 //!
