@@ -12,6 +12,9 @@
 //!   persister does so after the commit, which may run on another thread. Each step must be
 //!   persisted once and in order.
 //!
+//! The types do not enforce that a step writes a record at all. The simulator checks that the
+//! record behind each promise and vote exists.
+//!
 //! A promise cannot be sent before the commit:
 //!
 //! ```compile_fail

@@ -20,8 +20,8 @@ use crate::support::history::PACE;
 use crate::support::need::Need;
 use crate::support::released::{checksums, unpack};
 use crate::support::{
-    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, final_checks, indelible, options,
-    test, test_if,
+    Child, Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, final_checks, indelible,
+    options, test, test_if,
 };
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -63,33 +63,37 @@ async fn manual() -> Result<(), Failed> {
         .write(&folder.join("room2.toml"))?;
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE))?;
     let plain = |text: &str| text.replace(|it: char| it.is_ascii_digit() || it.is_whitespace(), "");
-    let (mut nodes, mut steps, mut suggested) = (Vec::new(), 0, String::new());
-    for step in page.split("$ indelible ").skip(1) {
+    let follow = |step: &str, shows_stderr: bool| -> Result<(), Failed> {
         let step = step.split("```").next().unwrap_or_default();
         let (line, shown) = step.split_once('\n').ok_or("a line")?;
-        // The page asks for the reader's own number.
-        let line = line
-            .split_once("--first-slot")
-            .map_or(line.to_owned(), |(start, _)| format!("{start} --first-slot {suggested}"));
         let mut shell = command("sh", "-c");
-        let script = format!("exec \"$0\" {}", line.trim_end_matches('&'));
-        shell.args([&script, *PROGRAM]).current_dir(folder).env("INDELIBLE_BALLAST", "0");
-        if line.ends_with('&') {
-            nodes.push(shell.stderr(Stdio::null()).start()?);
-            continue;
-        }
-        let output =
-            shell.run()?.fails(if shown.contains("Add --first-slot") { USAGE } else { 0 }, "")?;
-        if let Some((_, rest)) = output.err.split_once("Add --first-slot ") {
-            suggested = rest.chars().take_while(char::is_ascii_digit).collect();
-        }
-        // On a slow machine, a client also reports that it waits for the node.
-        let printed = output.out + if nodes.is_empty() { &output.err } else { "" };
-        assert_eq!(plain(&printed), plain(&shown.replace("SLOT", "")), "{line}: {printed}");
-        steps += 1;
-    }
-    assert_eq!((steps, nodes.len()), (5, 1), "the commands of the page");
-    Ok(())
+        shell.args([&format!("exec \"$0\" {line}"), *PROGRAM]).current_dir(folder);
+        let output = shell.run()?.fails(0, "")?;
+        let printed = output.out + if shows_stderr { &output.err } else { "" };
+        assert_eq!(plain(&printed), plain(shown), "{line}: {printed}");
+        Ok(())
+    };
+    let steps: Vec<_> = page.split("$ indelible ").skip(1).collect();
+    let [back_up, check, read] = steps[..] else { return Err("the page has other steps".into()) };
+    follow(back_up, true)?;
+    follow(check, true)?;
+    let _node = restore_and_start(folder)?;
+    // On a slow machine, a client also reports that it waits for the node.
+    follow(read, false)
+}
+
+/// Restores `last.backup` as `docs/backup.md` describes, and starts the only member.
+fn restore_and_start(folder: &Path) -> Result<Child, Failed> {
+    let member = |line: &str| {
+        let mut member = indelible(&format!("{line} -f room2.toml --id 0 --store new-0"));
+        member.current_dir(folder).env("INDELIBLE_BALLAST", "0");
+        member
+    };
+    let advice = member("restore last.backup").run()?.fails(USAGE, "Add --first-slot ")?.err;
+    let (_, rest) = advice.split_once("Add --first-slot ").ok_or("no suggestion")?;
+    let slot: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    member(&format!("restore last.backup --first-slot {slot}")).run()?.success()?;
+    Ok(member("node").stderr(Stdio::null()).start()?)
 }
 
 /// One member lags far behind, and the others are killed under load. Fails if a majority of the
