@@ -91,6 +91,7 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     say(&machines[0], "first").await?;
     changes_nothing(&machines[0], &INSTALLATION.map(|text| block(DEPLOY, text)).concat())?;
     other_id(&machines, &first_id)?;
+    log_level(&machines[2]).await?;
     folders(&machines[0]).await?;
     nightly_backup(&machines[0])?;
     one_job(&machines[0], &machines[1]).await?;
@@ -165,6 +166,17 @@ fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
 
 async fn say(machine: &Machine, line: &str) -> Result<(), Failed> {
     machine.wait(&format!("echo {line} | indelible chat {CLIENT} --tail 0")).await
+}
+
+/// Fails if the journal lacks a node's recovery, or if the unit overrides the operator's log level.
+async fn log_level(machine: &Machine) -> Result<(), Failed> {
+    machine.logs("recovered").await?;
+    machine.run_as_member(
+        "systemctl stop indelible@0; rm /run/indelible@0.journal
+         echo INDELIBLE_LOG=warn >> /etc/default/indelible; systemctl start indelible@0",
+    )?;
+    machine.wait(&follows(machine.id)).await?;
+    machine.run("! grep recovered /run/*.journal").map(drop)
 }
 
 /// Fails if the sandbox forbids the log file, if a warning or an error has no priority, if the store
