@@ -15,6 +15,7 @@ use crate::cli::write_line;
 use crate::cluster::{self, Access, Cluster, is_name};
 use crate::net::tls::{Certificate, Expiry, describe_expiry};
 use crate::paxos::NodeId;
+use crate::text::invocation::PROGRAM;
 use crate::text::terminal::harmless;
 use crate::tools::certs::{self, Error, Folder, Issued, RENEW_WITHIN, Renewal};
 
@@ -178,7 +179,7 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
         let names = outdated.join(" ");
         let out = quote_os(out);
         tracing::warn!(
-            "some client certificates are out of date; run `indelible certs client {names} --out \
+            "some client certificates are out of date; run `{PROGRAM} certs client {names} --out \
              {out}`"
         );
     }
