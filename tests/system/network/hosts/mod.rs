@@ -67,7 +67,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let test = |(group, name): (&str, String)| {
         let tools =
-            [compose::needs(&name), kubernetes::needs(&name), &systemd::needs(&name)].concat();
+            [&compose::needs(&name)[..], kubernetes::needs(&name), &systemd::needs(&name)].concat();
         let needs = [NEEDS, &tools].concat();
         need::test(&format!("network::hosts::{group}{name}"), &needs, move || {
             let data = data()?;

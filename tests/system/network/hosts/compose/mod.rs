@@ -16,7 +16,7 @@ use super::image::{DOCKERFILE, ROOT};
 use super::{Scenario, id_in};
 use crate::support::http::Http;
 use crate::support::need::Need;
-use crate::support::{Run, command, data, entries, exit, until};
+use crate::support::{Run, command, data, entries, exit, released, until};
 use engine::{Engine, OWNER, give};
 
 const REPEAT: &str = "compose::is_safe_to_repeat";
@@ -32,11 +32,12 @@ pub(super) const NAMES: [&str; 7] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, 
 const NODES: [&str; 3] = ["node0", "node1", "node2"];
 
 /// Returns what a scenario needs beside network namespaces.
-pub(super) fn needs(name: &str) -> &'static [Need] {
+pub(super) fn needs(name: &str) -> Vec<Need> {
     match name {
-        LIVE => &[Need::Compose, Need::Browser, Need::Program("chromedriver")],
-        _ if NAMES.contains(&name) => &[Need::Compose],
-        _ => &[],
+        LIVE => vec![Need::Compose, Need::Browser, Need::Program("chromedriver")],
+        UPGRADE => vec![Need::Compose, Need::Released(released::newest())],
+        _ if NAMES.contains(&name) => vec![Need::Compose],
+        _ => Vec::new(),
     }
 }
 
