@@ -48,15 +48,16 @@ pub use common::exit::{Failure, Status};
 #[doc(hidden)]
 pub use crate::compat::cli::*;
 
-/// A durable Multi-Paxos log with chat, polls, locks, event topics and an HTTP API.
+/// Persistent, recoverable Multi-Paxos nodes, with a chat room, locks and polls on top.
 ///
-/// A cluster is a group of members that agree on a replicated log by consensus. A cluster file
-/// lists the members and their addresses. Each member has a store on disk: a write-ahead log and
-/// snapshots. `format` creates the store once, and `node` runs the member. The cluster is available
-/// as long as a majority of its members are running.
+/// Each node fsyncs its promises and votes to a write-ahead log before it replies. A crashed node
+/// recovers from that log, and learns the decisions that it missed from the other nodes. The same
+/// cluster can also store keys (`kv`) and event topics, and `web --api` serves an HTTP API.
 ///
-/// Clients need only the cluster file (-f FILE) or the member addresses (--replicas). Applications
-/// can use topics, locks and the chat room through the HTTP API, which `web --api` serves.
+/// A cluster file lists the members of a cluster and their addresses. `format` creates a member's
+/// store (its data directory) once, and `node` runs the member. The cluster is available as long as
+/// a majority of its members are running. Clients need only the cluster file (-f FILE) or the
+/// member addresses (--replicas).
 ///
 /// To get started, run `indelible local team --service all --web` (or `make run`), which starts
 /// three nodes and the web UI on this machine. `indelible demo kill` shows that no acknowledged
