@@ -284,6 +284,12 @@ fn write_line(line: &str) -> Result<(), Failure> {
     written.map_err(|error| Failure::system(&error))
 }
 
+/// Waits until nobody reads stdout, and returns the failure that the next write would cause.
+async fn broken_pipe() -> Failure {
+    crate::apps::master::stdout_closed().await;
+    Failure::system(&std::io::ErrorKind::BrokenPipe.into())
+}
+
 /// Returns a single-threaded tokio runtime, which is enough for the sockets of any command.
 ///
 /// # Errors
@@ -321,6 +327,11 @@ mod tests {
                 let (name, flag) = (command.get_name(), argument.get_id());
                 let twin = argument.get_env().map(|env| env.to_string_lossy().into_owned());
                 let is_own = matches!(flag.as_str(), "help" | "version");
+                // A variable would turn an existing `kv del app` into a mass deletion.
+                if matches!((name, flag.as_str()), ("get" | "del", "prefix")) {
+                    assert_eq!(twin, None, "{name} --{flag}");
+                    continue;
+                }
                 let named = twin.is_some_and(|env| env.starts_with("INDELIBLE_"));
                 assert!(is_own || named, "{name} --{flag} has no environment twin");
             }

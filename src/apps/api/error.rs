@@ -69,11 +69,21 @@ pub(super) struct Error {
     /// events that were retained with `keep=true`, omit `from`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first: Option<u64>,
+    /// Whether the limit on keys and topics, or on their values, is reached. A retry cannot help.
+    #[serde(skip)]
+    pub(super) is_store_full: bool,
 }
 
 impl Code {
     pub(super) fn with(self, message: impl Into<String>) -> Error {
-        Error { error: self, message: message.into(), last_slot: None, last_seq: None, first: None }
+        Error {
+            error: self,
+            message: message.into(),
+            last_slot: None,
+            last_seq: None,
+            first: None,
+            is_store_full: false,
+        }
     }
 
     fn status(self) -> StatusCode {
@@ -155,7 +165,7 @@ impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let (name, values): (_, &[&'static str]) = match self.error {
             Code::Unauthorized => (header::WWW_AUTHENTICATE, &CHALLENGES),
-            Code::Limit | Code::Unavailable => (header::RETRY_AFTER, &["1"]),
+            Code::Limit | Code::Unavailable if !self.is_store_full => (header::RETRY_AFTER, &["1"]),
             _ => (header::RETRY_AFTER, &[]),
         };
         let mut response = (self.error.status(), Json(&self)).into_response();

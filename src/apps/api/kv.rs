@@ -7,9 +7,9 @@ use axum::extract::{FromRequest, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::de::IgnoredAny;
-use utoipa::IntoParams;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
-use super::Gateway;
 use super::budget::Reservation;
 use super::caller::Caller;
 use super::error::{Code, Error};
@@ -17,19 +17,49 @@ use super::input::{self, NoParams, Params, Segments};
 use super::keys::Key as IdempotencyKey;
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
+use super::topics::listing::{self, Batch, Listing};
 use super::topics::read::ask_last;
 use super::topics::write::{self, Conditions, SLOT_HEADER};
 use super::unused::{NoBody, NoConditions};
+use super::{Gateway, content_range};
 use crate::services::all::topics::{Action, Answer, Data, Selection};
 use crate::services::kv::{self, KeyValue};
 
 /// The path of a key.
-#[derive(serde::Deserialize, IntoParams)]
+#[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct KeyPath {
     /// The key. Slashes need no escaping. A key must not have an empty, `.` or `..` segment.
     #[param(pattern = "^[A-Za-z0-9._:/-]{1,128}$", example = "color")]
     key: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct PrefixParams {
+    /// Return only the keys that start with this text.
+    prefix: Option<String>,
+    /// The pagination cursor: pass the `next` field of the previous response.
+    after: Option<String>,
+}
+
+/// A page of keys with their values, sorted by key.
+#[derive(Serialize, ToSchema)]
+struct Keys {
+    keys: Vec<KeyEntry>,
+    /// Pass this value as `after` to get the next page. Null on the last page.
+    #[schema(required)]
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct KeyEntry {
+    key: String,
+    /// The value's log position. Pass it as `if_last` for compare-and-set.
+    slot: u64,
+    /// The value, exactly as it was stored. A JSON value is returned as a string with its text.
+    value: String,
 }
 
 /// A request body that is a valid value.
@@ -116,6 +146,53 @@ async fn read_value(
     Ok((headers, slot_header, reservation.attach(value.into_bytes())?).into_response())
 }
 
+/// Read the values under a prefix
+///
+/// Returns the keys and topics that the caller may read. Each page is read atomically, but
+/// different pages are read at different times.
+#[utoipa::path(
+    get, path = "/v1/kv", operation_id = "list_keys", params(PrefixParams),
+    responses((status = 200, description = "A page of keys, possibly empty.", body = Keys))
+)]
+pub(super) async fn list(
+    State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
+    Params(PrefixParams { prefix, after }): Params<PrefixParams>,
+    _: NoBody,
+) -> Result<Response, Error> {
+    caller.may(Access::Read, Area::SomeTopic)?;
+    let service = gateway.topics()?;
+    let topics = kv::select_prefix(&prefix.unwrap_or_default()).map_err(invalid_input)?;
+    let after = after.unwrap_or_default();
+    let read = |reservation| read_page(service, &caller, &topics, after.clone(), reservation);
+    gateway.budget.read(read).await
+}
+
+async fn read_page(
+    service: &ServiceClient,
+    caller: &Caller,
+    topics: &Selection,
+    after: String,
+    reservation: Reservation,
+) -> Result<Response, Error> {
+    let ask_batch = |after| async move {
+        let Answer::Last { events, has_more, .. } =
+            ask_last(service, topics.clone(), after).await?
+        else {
+            return Err(Error::unexpected());
+        };
+        let values = events.into_iter().map(|(slot, event)| KeyValue::new(slot, event));
+        Ok(Batch { items: values.map(|value| (value.key.clone(), value)).collect(), has_more })
+    };
+    let Listing { items, next } = listing::readable_page(caller, after, ask_batch).await?;
+    let keys = items
+        .into_iter()
+        .map(|(key, KeyValue { slot, value, .. })| KeyEntry { key, slot: slot.0, value })
+        .collect();
+    let response = reservation.json(Keys { keys, next })?;
+    Ok((service.log_headers().await, response).into_response())
+}
+
 /// Delete a key
 ///
 /// Keys and topics share one namespace, so this also deletes the whole history of a topic with this
@@ -148,7 +225,7 @@ pub(super) async fn delete(
 
 /// Rejects a path without a key. The default response, 404, would look like a missing key.
 pub(super) async fn reject_empty_key() -> Error {
-    Code::BadRequest.with("the key is empty; use /v1/kv/KEY, or list keys with GET /v1/topics")
+    Code::BadRequest.with("the key is empty; use /v1/kv/KEY, or list keys with GET /v1/kv")
 }
 
 impl<S: Send + Sync> FromRequest<S> for ValueBody {
@@ -157,11 +234,13 @@ impl<S: Send + Sync> FromRequest<S> for ValueBody {
     async fn from_request(request: Request, _: &S) -> Result<ValueBody, Error> {
         input::check_uncompressed(request.headers())?;
         let is_json = input::declares_json(request.headers());
+        let headers = request.headers().clone();
         let bytes = input::read_body(request).await.map_err(|error| match error.error {
             // The limit on values is lower than the limit on bodies, which this error reports.
             Code::TooLong => invalid_input(kv::Error::ValueTooLarge),
             _ => error,
         })?;
+        content_range::check_whole(&headers, bytes.len())?;
         let text = kv::check_value(&bytes).map_err(invalid_input)?;
         if is_json {
             serde_json::from_str::<IgnoredAny>(text).map_err(|why| write::invalid_json(&why))?;

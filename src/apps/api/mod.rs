@@ -12,6 +12,7 @@
 //! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
 //! | `unused`, `keys` | input that a route ignores or refuses; idempotency keys |
+//! | `content_range` | the check for partial uploads |
 //! | `refusals` | the log of refused webhooks |
 //! | `tokens`, `rights` | the tokens file, and what a token may do |
 //! | `service`, `backend` | the shared cluster clients; the commands for each kind of cluster |
@@ -27,6 +28,7 @@ mod backend;
 mod budget;
 mod caller;
 mod charset;
+mod content_range;
 mod deadline;
 mod end_of_log;
 mod error;
@@ -193,6 +195,7 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
         Code::NotFound.with("no such route; see /v1/openapi.json for the available routes")
     };
     Router::new()
+        .route("/v1/kv", get(kv::list))
         .route("/v1/kv/", any(kv::reject_empty_key))
         .route("/v1/kv/{*key}", get(kv::get).put(kv::put).delete(kv::delete))
         .route("/v1/topics", get(topics::read::list))

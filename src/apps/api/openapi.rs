@@ -29,7 +29,8 @@ const ERRORS: [(&str, &str); 8] = [
     (
         "429",
         "The gateway or the cluster has reached a limit, such as the number of concurrent \
-         requests, streams, locks or open polls. The error message names the limit. Retry later.",
+         requests, streams, locks or open polls. The error message names the limit. Retry later if \
+         the response has a `Retry-After` header. Otherwise, first delete keys or topics.",
     ),
     ("503", "The gateway could not reach a majority. The outcome of the request is unknown."),
 ];
@@ -49,6 +50,7 @@ const BODY_ERRORS: [(&str, &str); 2] = [
     paths(
         kv::put,
         kv::get,
+        kv::list,
         kv::delete,
         topics::write::append,
         topics::read::events,

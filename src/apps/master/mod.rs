@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 pub(crate) use recorder::counted;
 pub use room::Error;
-pub(crate) use streams::{Script, termination_signal};
+pub(crate) use streams::{Script, stdout_closed, termination_signal};
 
 use crate::text::{Cause, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
@@ -87,7 +87,7 @@ pub(crate) async fn run_with(
         // Ctrl-C also ends the servers and clients, which must not count as their failure.
         biased;
         () = asked => Ok("The script was interrupted"),
-        () = streams::stdout_closed() => Ok(UNREAD),
+        () = stdout_closed() => Ok(UNREAD),
         done = executing => match done {
             // A write may notice the closed pipe before `stdout_closed` does.
             Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(UNREAD),

@@ -91,7 +91,7 @@ pub(super) fn print(lines: &[u8]) -> io::Result<()> {
 }
 
 /// Resolves when the reader of standard output has closed its end.
-pub(super) async fn stdout_closed() {
+pub(crate) async fn stdout_closed() {
     while !is_closed(io::stdout()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

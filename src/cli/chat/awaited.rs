@@ -99,6 +99,11 @@ impl Awaited {
         self.sent
     }
 
+    /// Whether every message that was sent is decided.
+    pub(super) fn are_all_decided(&self) -> bool {
+        self.answers.is_empty()
+    }
+
     /// Whether everything is answered and printed.
     pub(super) fn is_done(&self) -> bool {
         self.answers.is_empty() && self.seen >= self.through

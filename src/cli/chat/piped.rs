@@ -20,6 +20,7 @@ use super::awaited::Awaited;
 use super::history;
 use super::lines::{Delivery, Gap};
 use super::{ChatArgs, Start};
+use crate::cli::broken_pipe;
 use crate::cli::common::exit::{Failure, Status};
 use crate::client::{Client, ErrorKind};
 use crate::cluster::Cluster;
@@ -162,6 +163,8 @@ impl Pipe<'_> {
                 Some(page) = self.pages.recv() => self.print(page).await?,
                 event = self.awaited.next() => self.awaited.on_event(event)?,
                 _ = tokio::signal::ctrl_c() => return Ok(()),
+                // An earlier exit could lose messages.
+                failure = broken_pipe(), if self.awaited.are_all_decided() => return Err(failure),
             }
         }
     }

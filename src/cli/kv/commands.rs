@@ -2,12 +2,13 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
+use rustix::fs::{FileType, fstat};
 use serde_json::json;
 
 use super::{CommonArgs, DelArgs, GetArgs, ListArgs, PutArgs, WatchArgs};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::unanswered;
-use crate::cli::{runtime, write_line};
+use crate::cli::{broken_pipe, runtime, write_line};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::kv::{self, Change, Condition, Error, KeyValue, KvClient, VALUE_BYTES_MAX};
@@ -25,6 +26,15 @@ pub(super) fn put(PutArgs { key, value, condition, common }: &PutArgs) -> Result
             Failure::new(Status::Usage, format!("cannot read standard input: {error}"))
         })?,
     };
+    // Both results are often mistakes, but scripts may rely on them.
+    if value.is_none() && bytes.is_empty() {
+        tracing::warn!("standard input is empty, so the value to store under {key:?} is empty");
+    } else if value.is_some() && bytes == b"-" && is_stdin_redirected() {
+        tracing::warn!(
+            "ignoring standard input and storing a dash under {key:?}; to store the input, omit \
+             the dash"
+        );
+    }
     let value = kv::check_value(&bytes)?;
     let condition = condition.if_last.unwrap_or(Condition::Always);
     with_client(&cluster, common, async |client| {
@@ -32,7 +42,7 @@ pub(super) fn put(PutArgs { key, value, condition, common }: &PutArgs) -> Result
     })
 }
 
-pub(super) fn get(GetArgs { key, common }: &GetArgs) -> Result<(), Failure> {
+pub(super) fn get(GetArgs { key, common, .. }: &GetArgs) -> Result<(), Failure> {
     with_client(&common.cluster.cluster()?, common, async |client| match client.get(key).await? {
         Some(found) if common.json => write_line(&value_json(&found)),
         Some(found) => print_value(&found.value),
@@ -40,7 +50,15 @@ pub(super) fn get(GetArgs { key, common }: &GetArgs) -> Result<(), Failure> {
     })
 }
 
-pub(super) fn delete(DelArgs { key, condition, common }: &DelArgs) -> Result<(), Failure> {
+pub(super) fn get_prefix(GetArgs { key: prefix, common, .. }: &GetArgs) -> Result<(), Failure> {
+    let format_value = if common.json { value_json } else { value_text };
+    with_client(&common.cluster.cluster()?, common, async |client| {
+        let values = client.get_prefix(prefix).await?;
+        values.iter().try_for_each(|value| write_line(&format_value(value)))
+    })
+}
+
+pub(super) fn delete(DelArgs { key, condition, common, .. }: &DelArgs) -> Result<(), Failure> {
     let condition = condition.if_last.unwrap_or(Condition::Always);
     with_client(&common.cluster.cluster()?, common, async |client| {
         report_write(common, key, client.delete_if(key, condition).await)
@@ -60,28 +78,35 @@ pub(super) fn list(ListArgs { prefix, common }: &ListArgs) -> Result<(), Failure
 pub(super) fn watch(WatchArgs { prefix, common }: &WatchArgs) -> Result<(), Failure> {
     let format_change = if common.json { change_json } else { change_text };
     with_client(&common.cluster.cluster()?, common, async |client| {
-        let mut watch = client.watch(prefix.as_deref().unwrap_or_default()).await?;
-        // The watch has its own connection.
-        client.close().await;
-        loop {
-            write_line(&format_change(&watch.recv().await?))?;
+        let printing = async {
+            let mut watch = client.watch(prefix.as_deref().unwrap_or_default()).await?;
+            // The watch has its own connection.
+            client.close().await;
+            loop {
+                write_line(&format_change(&watch.recv().await?))?;
+            }
+        };
+        tokio::select! {
+            result = printing => result,
+            // `watch KEY | head -1` must not wait for the next change.
+            failure = broken_pipe() => Err(failure),
         }
     })
 }
 
 /// Runs a command with a new client. After a timeout, asks the members for the cause.
-fn with_client(
+pub(super) fn with_client<T>(
     cluster: &Cluster,
     common: &CommonArgs,
-    command: impl AsyncFnOnce(&KvClient) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    command: impl AsyncFnOnce(&KvClient) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let runtime = runtime()?;
     let result = runtime.wait_for(async {
         let client = KvClient::open(cluster, *common.connect_timeout)?;
         let result = command(&client).await;
         client.close().await;
         match result {
-            Ok(()) => Ok(()),
+            Ok(value) => Ok(value),
             Err(failure) => Err(unanswered::diagnosed(cluster, failure).await),
         }
     });
@@ -100,18 +125,27 @@ fn read_value() -> io::Result<Vec<u8>> {
     Ok(value)
 }
 
+/// Whether standard input is a pipe or a regular file. Reads nothing.
+fn is_stdin_redirected() -> bool {
+    let file_type = fstat(io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    matches!(file_type, Ok(FileType::Fifo | FileType::RegularFile))
+}
+
 fn report_write(
     common: &CommonArgs,
     key: &str,
     result: Result<Slot, Error>,
 ) -> Result<(), Failure> {
-    match result {
-        Ok(slot) if common.json => write_line(&slot_json(key, slot)),
-        Ok(_) => Ok(()),
-        Err(error @ Error::TimedOut(_)) => {
-            Err(unanswered::no_quorum(&format!("{error}, so the outcome of the write is unknown")))
+    let slot = result.map_err(write_failure)?;
+    if common.json { write_line(&slot_json(key, slot)) } else { Ok(()) }
+}
+
+pub(super) fn write_failure(error: Error) -> Failure {
+    match error {
+        Error::TimedOut(_) => {
+            unanswered::no_quorum(&format!("{error}, so the outcome of the write is unknown"))
         }
-        Err(error) => Err(error.into()),
+        error => error.into(),
     }
 }
 
@@ -132,6 +166,12 @@ fn value_json(KeyValue { key, value, slot, .. }: &KeyValue) -> String {
     json!({ "key": key, "slot": slot.0, "value": value }).to_string()
 }
 
+fn value_text(KeyValue { key, value, .. }: &KeyValue) -> String {
+    let mut line = format!("{key} ");
+    print_plainly(&mut line, value.as_bytes(), |_| false);
+    line
+}
+
 fn change_json(change: &Change) -> String {
     match change {
         Change::Put(value) => value_json(value),
@@ -141,11 +181,7 @@ fn change_json(change: &Change) -> String {
 
 fn change_text(change: &Change) -> String {
     match change {
-        Change::Put(KeyValue { key, value, .. }) => {
-            let mut line = format!("put {key} ");
-            print_plainly(&mut line, value.as_bytes(), |_| false);
-            line
-        }
+        Change::Put(value) => format!("put {}", value_text(value)),
         Change::Delete(key) => format!("del {key}"),
     }
 }

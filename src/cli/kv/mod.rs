@@ -1,6 +1,8 @@
-//! `indelible kv`: the arguments of the key-value commands. `commands` implements them.
+//! `indelible kv`: the arguments of the key-value commands. `commands` and `delete_prefix`
+//! implement them.
 
 mod commands;
+mod delete_prefix;
 
 use std::ffi::OsString;
 
@@ -27,6 +29,7 @@ Examples:
   indelible kv put -f team app/db/host db1
   indelible kv put -f team app/config < config.yaml
   indelible kv get -f team app/db/host
+  indelible kv get -f team --prefix app/
   indelible kv watch -f team app/")]
 pub(super) struct KvArgs {
     #[command(subcommand)]
@@ -37,9 +40,9 @@ pub(super) struct KvArgs {
 enum KvCommand {
     #[command(about = "Store a value under a key")]
     Put(PutArgs),
-    #[command(about = "Print the value of a key")]
+    #[command(about = "Print the value of a key, or all values under a prefix")]
     Get(GetArgs),
-    #[command(about = "Delete a key, or a topic with its whole history")]
+    #[command(about = "Delete a key, a topic with its whole history, or everything under a prefix")]
     Del(DelArgs),
     #[command(about = "List keys and topics", alias = "ls")]
     List(ListArgs),
@@ -68,31 +71,52 @@ struct PutArgs {
     common: CommonArgs,
 }
 
-/// Print the value of a key.
+/// Print the value of a key, or all values under a prefix.
 ///
 /// The value is printed exactly as it was stored. Only on a terminal, a newline is added and
 /// control characters are escaped. With --json, the output includes the slot for --if-last.
+///
+/// With --prefix, each line is `KEY VALUE`, escaped as in `watch`. It is not an error if no key
+/// matches. The read is atomic only if it covers at most 1,000 names, about 256 KiB, and fewer than
+/// 32 event topics.
 ///
 /// Exit status: 1 if the key does not exist; 69 if the cluster did not respond.
 #[derive(clap::Args)]
 struct GetArgs {
     /// Key to read
     key: String,
+    /// Print every key that starts with KEY, with its value
+    #[arg(long)]
+    prefix: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
 
-/// Delete a key, or a topic with its whole history.
+/// Delete a key, a topic with its whole history, or everything under a prefix.
 ///
 /// Keys and event topics share one namespace, so if KEY is a topic, all of its events are deleted.
 /// Deleting a key that does not exist succeeds.
 ///
-/// Exit status: 1 if the --if-last condition is false; 69 if the cluster did not respond, in which
-/// case the key may or may not have been deleted.
+/// With --prefix, `del` lists the keys and event topics that start with KEY. Note that `app` also
+/// matches `apple`. It shows the count and the first ten names, and asks for confirmation if it
+/// runs on a terminal without redirection. It then deletes them one by one, and skips any that have
+/// changed since they were listed. It prints how many it deleted and skipped. If the command is
+/// interrupted, run it again.
+///
+/// Exit status: 1 if the --if-last condition is false, if a changed key was skipped, or if you
+/// declined; 69 if the cluster did not respond, in which case the key may or may not have been
+/// deleted.
 #[derive(clap::Args)]
 struct DelArgs {
     /// Key to delete
     key: String,
+    // There is no environment variable, which would turn `kv del app` into a mass deletion.
+    /// Delete every key that starts with KEY, and every such event topic with its whole history
+    #[arg(long, conflicts_with = "if_last")]
+    prefix: bool,
+    /// With --prefix, do not ask for confirmation
+    #[arg(long, short = 'y', env = "INDELIBLE_YES")]
+    yes: bool,
     #[command(flatten)]
     condition: ConditionArgs,
     #[command(flatten)]
@@ -151,7 +175,9 @@ struct CommonArgs {
 pub(super) fn run(args: &KvArgs) -> Result<(), Failure> {
     match &args.command {
         KvCommand::Put(args) => commands::put(args),
+        KvCommand::Get(args) if args.prefix => commands::get_prefix(args),
         KvCommand::Get(args) => commands::get(args),
+        KvCommand::Del(args) if args.prefix => delete_prefix::run(args),
         KvCommand::Del(args) => commands::delete(args),
         KvCommand::List(args) => commands::list(args),
         KvCommand::Watch(args) => commands::watch(args),

@@ -241,7 +241,7 @@ async fn bad_calls() -> Result<(), Failed> {
 
     let document = http.call("GET /v1/openapi.json").await?.ok();
     let paths = document["paths"].as_object().ok_or("no paths")?;
-    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 14));
+    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 15));
     assert_eq!(document["servers"], json!([{ "url": ".." }]));
     for (path, item) in paths {
         // PUT comes first, because it creates the key that GET reads.

@@ -3,7 +3,8 @@
 //! The terminal is a pseudo-terminal, and the client has its own session, as in a terminal window.
 
 use std::collections::BTreeSet;
-use std::io::{PipeReader, Write};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("services::chat::the_log_so_far_is_all_of_it", so_far),
         test("services::chat::a_log_whose_end_nobody_knows_is_not_taken_for_all", no_end),
         test("services::chat::the_cause_of_a_refusal_is_reported", refused),
+        test("services::chat::follow_exits_with_its_reader_once_all_is_decided", no_reader),
         test("services::chat::a_name_ends_no_line", one_line),
     ]
 }
@@ -223,6 +225,31 @@ async fn open_pipe() -> Result<(), Failed> {
     let report = give_up(&cluster, 1, "1s").await?;
     assert!(report.starts_with(&gives_up("1 of 1 messages not yet decided")), "{report}");
     assert_eq!(report.lines().count(), 1, "{report}");
+    Ok(())
+}
+
+/// Fails if `--follow` outlives its reader, or exits while it has input or undecided messages.
+async fn no_reader() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(1), only(Service::Chat))?;
+    let errors = cluster.path("errors");
+    let (reader, output) = std::io::pipe()?;
+    drop(reader);
+    let mut follow = chat(&cluster, "--follow --name ann");
+    follow.stdin(pipe("one\n")?).stdout(output).stderr(File::create(&errors)?);
+    let mut follow = follow.start()?;
+    let has_waited = async || Ok(fs::read_to_string(&errors)?.contains("1 of 1 messages"));
+    until("the client reports the outage", has_waited).await?;
+    cluster.up().await?;
+    assert_eq!(follow.ended().await?.code(), Some(141));
+    assert_once(&log(&cluster).await?, &["one"]);
+
+    // No later message arrives, so no write can reveal the closed pipe.
+    let mut follow = chat(&cluster, "--follow");
+    let mut follow = follow.stdout(Stdio::piped()).stderr(File::create(&errors)?).start()?;
+    let first_line = BufReader::new(follow.stdout.take().ok_or("no pipe")?).lines().next();
+    assert_eq!(first_line.transpose()?.as_deref(), Some("0 ann: one"));
+    assert_eq!(follow.ended().await?.code(), Some(141));
+    assert_eq!(fs::read_to_string(&errors)?, "");
     Ok(())
 }
 

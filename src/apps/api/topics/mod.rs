@@ -1,6 +1,7 @@
 //! The routes for topics, on `all` clusters: `write` appends and deletes, `read` reads and lists,
-//! and `pages` fills the pages of calls and streams.
+//! `pages` fills the pages of calls and streams, and `listing` filters lists by permission.
 
+pub(super) mod listing;
 mod pages;
 pub(super) mod read;
 pub(super) mod write;
@@ -51,8 +52,9 @@ impl From<Refusal> for Error {
         match refusal {
             Refusal::Room(refusal) => refusal.into(),
             Refusal::BadName => with(Code::BadRequest),
-            Refusal::TooManyTopics | Refusal::TooManyProducers | Refusal::TooMuchKept => {
-                with(Code::Limit)
+            Refusal::TooManyProducers => with(Code::Limit),
+            Refusal::TooManyTopics | Refusal::TooMuchKept => {
+                Error { is_store_full: true, ..with(Code::Limit) }
             }
             Refusal::NotLast { last } => {
                 Error { last_slot: Some(last.map(|slot| slot.0)), ..with(Code::NotLast) }
@@ -70,9 +72,28 @@ impl From<Refusal> for Error {
 
 #[cfg(test)]
 mod tests {
+    use axum::response::IntoResponse;
+
     use super::*;
     use crate::paxos::Slot;
+    use crate::services::all;
     use crate::services::all::topics::Cursor;
+
+    /// Fails if clients retry in vain, or give up on a table whose rows expire.
+    #[test]
+    fn only_limits_that_pass_ask_for_a_retry() {
+        let cases = [
+            (Refusal::TooManyTopics, false),
+            (Refusal::TooMuchKept, false),
+            (Refusal::TooManyProducers, true),
+            (Refusal::Room(all::Refusal::TooManyKeys), true),
+        ];
+        for (refusal, asks_for_retry) in cases {
+            let response = Error::from(refusal).into_response();
+            assert_eq!(response.status(), 429);
+            assert_eq!(response.headers().contains_key("retry-after"), asks_for_retry, "{refusal}");
+        }
+    }
 
     /// Fails if a scan of history counts as a short read, which lets readers of a quiet topic stall
     /// the leader, or if a read of registers counts as a scan, which lowers its throughput.

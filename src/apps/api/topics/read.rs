@@ -20,6 +20,7 @@ use super::super::service::ServiceClient;
 use super::super::start::{Begin, Start};
 use super::super::unused::NoBody;
 use super::super::{Gateway, sse, stream};
+use super::listing::{self, Batch, Listing};
 use super::pages::{self, CHANGE_OVERHEAD_BYTES, Deletion, Event, Filled, TopicSource};
 use super::{ask, selection};
 use crate::paxos::Slot;
@@ -282,26 +283,20 @@ async fn list_page(
     service: &ServiceClient,
     caller: &Caller,
     prefix: &str,
-    mut after: Option<String>,
+    after: Option<String>,
     reservation: Reservation,
 ) -> Result<Response, Error> {
-    let mut page = Topics { topics: Vec::new(), next: None };
-    // `next` is always a name that the caller may see.
-    while page.next.is_none() {
-        let selection = Selection(vec![format!("{prefix}*")]);
-        let query = Query::List { topics: selection, after: after.unwrap_or_default() };
-        let Answer::Topics { mut topics, has_more } = ask(service, query).await? else {
+    let ask_batch = |after| async move {
+        let query = Query::List { topics: Selection(vec![format!("{prefix}*")]), after };
+        let Answer::Topics { topics, has_more } = ask(service, query).await? else {
             return Err(Error::unexpected());
         };
-        after = topics.last().map(|(name, _)| name.clone());
-        topics.retain(|(name, _)| caller.may(Access::Read, Area::Topic(name)).is_ok());
-        page.topics.extend(topics.into_iter().map(|(name, it)| Topic { name, last_slot: it.0 }));
-        if !has_more {
-            break;
-        }
-        page.next = page.topics.last().map(|topic| topic.name.clone());
-    }
-    let answer = reservation.json(page)?;
+        Ok(Batch { items: topics, has_more })
+    };
+    let Listing { items, next } =
+        listing::readable_page(caller, after.unwrap_or_default(), ask_batch).await?;
+    let topics = items.into_iter().map(|(name, slot)| Topic { name, last_slot: slot.0 }).collect();
+    let answer = reservation.json(Topics { topics, next })?;
     Ok((service.log_headers().await, answer).into_response())
 }
 

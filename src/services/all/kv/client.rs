@@ -63,6 +63,13 @@ pub enum Condition {
     LastSlot(Slot),
 }
 
+/// The current values of some keys, sorted by key.
+pub(super) struct Values {
+    pub(super) values: Vec<KeyValue>,
+    /// A slot from which the log has every change that the values lack.
+    pub(super) changes_from: Slot,
+}
+
 impl KvClient {
     /// Opens a client whose requests time out after `timeout`. Connects in the background, and must
     /// be called within a tokio runtime.
@@ -93,6 +100,18 @@ impl KvClient {
         Ok(events.pop().map(|(slot, event)| KeyValue::new(slot, event)))
     }
 
+    /// Returns the values of the keys and topics that start with `prefix`, sorted by key.
+    ///
+    /// The read is atomic only if it fits one page: at most 1,000 names, about 256 KiB, and fewer
+    /// than 32 event topics. A larger read combines pages from different times.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the prefix is invalid, or if the cluster is unavailable.
+    pub async fn get_prefix(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
+        Ok(self.read_values(&select_prefix(prefix)?).await?.values)
+    }
+
     /// Stores a value, and returns its slot.
     ///
     /// # Errors
@@ -114,6 +133,7 @@ impl KvClient {
         condition: Condition,
     ) -> Result<Slot, Error> {
         check_value(value.as_bytes())?;
+        check_key(key)?;
         let data = Data { is_json: false, bytes: Bytes::copy_from_slice(value.as_bytes()) };
         self.write(key, Action::Keep(data), condition).await
     }
@@ -134,7 +154,15 @@ impl KvClient {
     ///
     /// Also fails with [`Error::Conflict`] if the condition is false.
     pub async fn delete_if(&self, key: &str, condition: Condition) -> Result<Slot, Error> {
+        check_key(key)?;
         self.write(key, Action::Delete, condition).await
+    }
+
+    /// Deletes an item of a [list](KvClient::list) unless it has changed. The item may be a topic
+    /// whose name is not a valid key.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn delete_listed(&self, name: &str, slot: Slot) -> Result<Slot, Error> {
+        self.write(name, Action::Delete, Condition::LastSlot(slot)).await
     }
 
     /// Returns the keys and topics that start with `prefix` in sorted order, each with the slot of
@@ -176,7 +204,6 @@ impl KvClient {
     }
 
     async fn write(&self, key: &str, action: Action, condition: Condition) -> Result<Slot, Error> {
-        check_key(key)?;
         let if_last = match condition {
             Condition::Always => None,
             Condition::Missing => Some(None),
@@ -189,7 +216,25 @@ impl KvClient {
         decode_reply(&self.wait_for(self.session.call(Command::from(write).encode())).await?)
     }
 
-    pub(super) async fn query(&self, query: &Query) -> Result<Answer, Error> {
+    pub(super) async fn read_values(&self, selection: &Selection) -> Result<Values, Error> {
+        let mut values: Vec<KeyValue> = Vec::new();
+        let mut first_end = None;
+        loop {
+            let after = values.last().map(|value| value.key.clone()).unwrap_or_default();
+            let query = Query::Last { topics: selection.clone(), after };
+            let Answer::Last { events, has_more, end } = self.query(&query).await? else {
+                return Err(Error::Unreadable);
+            };
+            values.extend(events.into_iter().map(|(slot, event)| KeyValue::new(slot, event)));
+            // The keys of the first page may change while the other pages are being read.
+            let changes_from = *first_end.get_or_insert(end);
+            if !has_more {
+                return Ok(Values { values, changes_from });
+            }
+        }
+    }
+
+    async fn query(&self, query: &Query) -> Result<Answer, Error> {
         match codec::decode(&self.wait_for(self.session.query(query.encode())).await?) {
             Ok(Answer::Unreadable) => Err(Error::Unsupported),
             Ok(answer) => Ok(answer),

@@ -14,10 +14,7 @@ use crate::services::all::topics::{NAME_BYTES_MAX, Refusal};
 #[non_exhaustive]
 pub enum Error {
     /// The key is invalid.
-    #[error(
-        "invalid key {0:?}: a key must consist of 1 to {NAME_BYTES_MAX} ASCII letters, digits and \
-         ._:/- characters, and must not have an empty, `.` or `..` segment before or after a slash"
-    )]
+    #[error("invalid key {:?}: {}", .0, describe_key_rule(.0))]
     InvalidKey(String),
     /// The prefix is invalid.
     #[error(
@@ -89,6 +86,17 @@ impl Error {
             | Error::Unsupported => false,
         }
     }
+}
+
+fn describe_key_rule(key: &str) -> String {
+    // Users of other stores write keys like absolute paths, and would not see an empty segment.
+    if key.starts_with('/') {
+        return "a key must not start with a slash; remove the leading slash".to_owned();
+    }
+    format!(
+        "a key must consist of 1 to {NAME_BYTES_MAX} ASCII letters, digits and ._:/- characters, \
+         and must not have an empty, `.` or `..` segment before or after a slash"
+    )
 }
 
 fn describe_state(last_slot: Option<Slot>) -> String {

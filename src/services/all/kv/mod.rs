@@ -60,7 +60,7 @@ pub(crate) fn check_value(value: &[u8]) -> Result<&str, Error> {
 }
 
 /// Selects the keys that start with a prefix, which may be empty.
-fn select_prefix(prefix: &str) -> Result<Selection, Error> {
+pub(crate) fn select_prefix(prefix: &str) -> Result<Selection, Error> {
     if !prefix.is_empty() && topics::check_name(prefix).is_err() {
         return Err(Error::InvalidPrefix(prefix.to_owned()));
     }

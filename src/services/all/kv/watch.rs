@@ -8,10 +8,11 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+use super::client::Values;
 use super::{Error, KeyValue, KvClient};
 use crate::client::Page;
 use crate::paxos::Slot;
-use crate::services::all::topics::{self, Answer, Query, Selection};
+use crate::services::all::topics::{self, Selection};
 use crate::wire::client::Entry;
 
 /// The minimum time between two snapshots, in case subscriptions keep failing immediately.
@@ -110,23 +111,9 @@ impl Watch {
 
 impl Snapshot {
     async fn read(client: &KvClient, selection: &Selection) -> Result<Snapshot, Error> {
-        let mut values = BTreeMap::<String, KeyValue>::new();
-        let mut first_end = None;
-        loop {
-            let after = values.keys().next_back().cloned().unwrap_or_default();
-            let query = Query::Last { topics: selection.clone(), after };
-            let Answer::Last { events, has_more, end } = client.query(&query).await? else {
-                return Err(Error::Unreadable);
-            };
-            for (slot, event) in events {
-                values.insert(event.topic.clone(), KeyValue::new(slot, event));
-            }
-            // The keys of the first page may change while the other pages are being read.
-            let from = *first_end.get_or_insert(end);
-            if !has_more {
-                return Ok(Snapshot { values, pages: client.session.subscribe(from).await? });
-            }
-        }
+        let Values { values, changes_from } = client.read_values(selection).await?;
+        let values = values.into_iter().map(|value| (value.key.clone(), value)).collect();
+        Ok(Snapshot { values, pages: client.session.subscribe(changes_from).await? })
     }
 }
 

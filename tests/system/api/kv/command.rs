@@ -1,6 +1,7 @@
 //! `indelible kv`: its output, its errors, its permissions and its manual.
 
 use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
 use std::process::Stdio;
 
 use indelible::cluster::Cluster;
@@ -22,6 +23,8 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("api::kv::command_checks_conditions", conditions),
         test("api::kv::command_escapes_values_on_a_terminal", terminal),
+        test("api::kv::put_warns_about_empty_or_ignored_input", put_warnings),
+        test("api::kv::watch_exits_with_its_reader", watch_without_reader),
         test("api::kv::command_errors_name_their_cause", errors),
         test("api::kv::command_reports_the_total_size_limit", total_size),
         test("api::kv::command_works_without_a_cluster_file", addresses),
@@ -61,13 +64,54 @@ async fn terminal() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Fails if a likely mistake is silent or changes the stored value, if a deliberate value causes a
+/// warning, or if `put` consumes input that belongs to the calling script.
+async fn put_warnings() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let put = |value: &[&str], input: Stdio| -> Result<(String, String), Failed> {
+        let warning = kv(&cluster, "put a").args(value).stdin(input).run()?.prints(0, "")?.err;
+        Ok((kv(&cluster, "get a").run()?.success()?, warning))
+    };
+    let (pipe, mut writer) = io::pipe()?;
+    writer.write_all(b"unread")?;
+    drop(writer);
+
+    for input in [pipe.try_clone()?.into(), File::open(cluster.cluster_file())?.into()] {
+        let (stored, warning) = put(&["-"], input)?;
+        assert!(stored == "-" && warning.contains("ignoring standard input"), "{stored} {warning}");
+    }
+    for (value, input) in [("-", Stdio::null()), ("", pipe.try_clone()?.into())] {
+        assert_eq!(put(&[value], input)?, (value.to_owned(), String::new()));
+    }
+    assert_eq!(put(&[], pipe.try_clone()?.into())?, ("unread".to_owned(), String::new()));
+
+    let (stored, warning) = put(&[], pipe.into())?;
+    assert!(stored.is_empty() && warning.contains("standard input is empty"), "{stored} {warning}");
+    Ok(())
+}
+
+/// Fails if `watch KEY | head -1` waits for the next change, or reports the closed pipe.
+async fn watch_without_reader() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    kv(&cluster, "put a 1").run()?.success()?;
+    let errors = cluster.path("errors");
+    let mut watch =
+        kv(&cluster, "watch a").stdout(Stdio::piped()).stderr(File::create(&errors)?).start()?;
+    let first_line = BufReader::new(watch.stdout.take().ok_or("no pipe")?).lines().next();
+    assert_eq!(first_line.transpose()?.as_deref(), Some("put a 1"));
+    assert_eq!(watch.ended().await?.code(), Some(141));
+    assert_eq!(fs::read_to_string(errors)?, "");
+    Ok(())
+}
+
 /// Fails if invalid input waits for the cluster, or if an outage looks like a missing key.
 async fn errors() -> Result<(), Failed> {
     let stopped = formatted("all", 1)?;
     for line in ["put a//b 1", "put ../a 1", "get a*", "get a,b", "del a*", "del a/"] {
         kv(&stopped, line).run()?.fails(USAGE, "invalid key")?;
     }
-    for line in ["list a*", "watch a,b"] {
+    kv(&stopped, "put /app/host 1").run()?.fails(USAGE, "leading slash")?;
+    for line in ["list a*", "watch a,b", "get --prefix a*"] {
         kv(&stopped, line).run()?.fails(USAGE, "invalid prefix")?;
     }
     let put = || kv(&stopped, "put a");

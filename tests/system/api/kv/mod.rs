@@ -2,6 +2,8 @@
 
 mod command;
 mod faults;
+mod prefix_readers;
+mod prefixes;
 mod rates;
 mod routes;
 mod values;
@@ -14,8 +16,14 @@ use libtest_mimic::{Failed, Trial};
 use crate::support::{TIMEOUT, TestCluster};
 
 pub(super) fn tests() -> Vec<Trial> {
-    let parts =
-        [command::tests(), faults::tests(), rates::tests(), routes::tests(), values::tests()];
+    let parts = [
+        command::tests(),
+        faults::tests(),
+        prefixes::tests(),
+        rates::tests(),
+        routes::tests(),
+        values::tests(),
+    ];
     parts.into_iter().flatten().collect()
 }
 

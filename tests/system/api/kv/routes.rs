@@ -8,7 +8,8 @@ use serde_json::json;
 use super::kv;
 use crate::api::http_client::{Answer, ApiGateway};
 use crate::api::running;
-use crate::support::{Run, test};
+use crate::support::need::Need::Program;
+use crate::support::{Run, command, test, test_if};
 
 const JSON: &str = "Content-Type: application/json";
 
@@ -16,6 +17,8 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("api::kv::values_are_text_unless_declared_as_json", content_types),
         test("api::kv::invalid_requests_store_nothing", invalid_requests),
+        test_if("api::kv::only_whole_uploads_are_stored", &[Program("curl")], uploads),
+        test("api::kv::full_store_does_not_ask_for_a_retry", full_store),
         test("api::kv::routes_check_conditions_and_deduplicate_retries", conditions),
         test("api::kv::routes_check_topic_permissions", permissions),
     ]
@@ -83,11 +86,50 @@ async fn invalid_requests() -> Result<(), Failed> {
         let message = http.with(header).send("PUT /v1/kv/a", body).await?.fails(error);
         assert!(message.contains(cause), "{header}: {message}");
     }
+    assert!(http.call("PUT /v1/kv//app/host").await?.fails(BAD).contains("leading slash"));
     http.call("PUT /v1/kv/a?cas=0").await?.fails(BAD);
     assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], json!([]));
 
     http.call("PUT /v1/kv/.a/...").await?.expect(204)?;
     http.publish("a%2F%2F..", "1").await.map(drop)
+}
+
+/// Fails if a fragment replaces a value, or if a range that covers the whole value is rejected.
+async fn uploads() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let file = cluster.path("upload");
+    for (content, source) in [("", "upload"), ("piped", "-"), ("0123456789", "upload")] {
+        fs::write(&file, content)?;
+        let line = format!("-fsS -C - -T {source} http://{}/v1/kv/a", http.address);
+        let mut curl = command("curl", &line);
+        curl.current_dir(cluster.folder()).env("no_proxy", "*").run_with(content)?.success()?;
+        assert_eq!(http.call("GET /v1/kv/a").await?.expect(200)?, content);
+    }
+    for range in ["bytes 5-9/10", "bytes 0-4/10", "bytes 0-9/10", "bytes 0-4/*", "bytes */5", "5"] {
+        let partial = http.with(&format!("Content-Range: {range}"));
+        let response = partial.send("PUT /v1/kv/a", "56789").await?;
+        assert!(response.fails("400 bad_request").contains("Content-Range"), "{range}");
+    }
+    assert_eq!(http.call("GET /v1/kv/a").await?.expect(200)?, "0123456789");
+    Ok(())
+}
+
+/// Fails if a full store tells clients to retry, or changes its released status and code.
+async fn full_store() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let value = "x".repeat(190 << 10);
+    for number in 0..(4 << 20) / value.len() {
+        gateway.http.send(&format!("PUT /v1/kv/{number}"), &value).await?.expect(204)?;
+    }
+    for request in ["PUT /v1/kv/more", "POST /v1/topics/more/events?keep=true"] {
+        let response = gateway.http.send(request, &value).await?;
+        assert!(response.fails("429 limit").contains("4 MiB"));
+        assert!(!response.head.contains("retry-after"), "{response:?}");
+    }
+    Ok(())
 }
 
 /// Fails if a route ignores a condition, an idempotency key or a sequence number.
@@ -130,5 +172,6 @@ async fn permissions() -> Result<(), Failed> {
             assert_eq!(response.status, status, "{method} as {secret}");
         }
     }
+    gateway.http.bearer("writer").call("GET /v1/kv").await?.fails("403 forbidden");
     Ok(())
 }

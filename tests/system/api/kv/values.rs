@@ -8,6 +8,7 @@ use indelible::services::kv::KvClient;
 use libtest_mimic::{Failed, Trial};
 use serde_json::json;
 
+use super::prefix_readers::{Pairs, PrefixReader};
 use super::{kv, open_client};
 use crate::api::clients::PYTHON;
 use crate::api::gaps::cut;
@@ -96,6 +97,15 @@ async fn round_trips(node_program: &str) -> Result<(), Failed> {
     kv(&cluster, &format!("del app/deleted --if-last={}", slot.0)).run()?.success()?;
     cut(&cluster, slot.0 + 1)?;
     assert!(kv(&cluster, "list app/").run()?.success()?.lines().eq(expected.keys()));
+    let pairs: Pairs = expected
+        .iter()
+        .filter_map(|(key, value)| Some((key.clone(), (*value)?.to_owned())))
+        .collect();
+    let through_gateway =
+        PrefixReader::through_gateway(&clients.gateway.http, &clients.python, "unused", "app/");
+    for mut reader in PrefixReader::native(&cluster, "app/")?.into_iter().chain(through_gateway) {
+        reader.expect(&pairs).await?;
+    }
     expected.extend(["app", "app/deleted"].map(|key| (key.to_owned(), None)));
 
     let keys: Vec<&str> = expected.keys().map(String::as_str).collect();

@@ -1,4 +1,4 @@
-"""Checks `put` and `get`, which older gateways do not support."""
+"""Checks `put`, `get` and `get_prefix`, which older gateways do not support."""
 
 import doctest
 
@@ -35,6 +35,12 @@ def invalid_arguments() -> None:
             client.put(key, "1")
         with raises(ValueError):
             client.get(key)
+    with raises(ValueError) as caught:
+        client.get("/app/host")
+    assert "leading slash" in str(caught.error)
+    for prefix in "a*", "a,b", "a\n", None:
+        with raises(ValueError):
+            client.get_prefix(prefix)
     for value in 7, None, b"bytes", "\udce9", "x" * (190 * 1024 + 1):
         with raises(ValueError):
             client.put("a", value)
@@ -49,12 +55,36 @@ def foreign_responses() -> None:
             (200, "Please log in", "no_gateway"),
         ]:
             Proxy.refusal = lambda *_, response=(status, body): response
-            with raises(Error) as caught:
-                behind_proxy.get("a")
-            assert caught.error.code == code
+            for read in behind_proxy.get, behind_proxy.get_prefix:
+                with raises(Error) as caught:
+                    read("a")
+                assert caught.error.code == code
         Proxy.refusal = lambda *_: (503, "")
         with raises(Unavailable):
             behind_proxy.get("a", timeout=0.2)
+
+
+def full_store() -> None:
+    """Fails if a write to a full store is retried, or is wrong about `may_have_applied`."""
+    value = "x" * (190 * 1024)
+    for number in range(21):
+        client.put(f"full/{number}", value)
+    # Each forwarded request takes one item, which tells whether its response is delivered.
+    deliveries = [True, True, False, True]
+    with proxied(lambda _: deliveries.pop(0)) as writer:
+        for write, may_have_applied in [
+            (lambda: writer.put("more", value), False),
+            (lambda: writer.append("more", value[2:], keep=True), False),
+            # A delayed copy of the first attempt could still find free space.
+            (lambda: writer.put("more", value), True),
+        ]:
+            with raises(Error) as caught:
+                write()
+            assert (caught.error.code, caught.error.may_have_applied) == ("limit", may_have_applied)
+        assert not deliveries
+    for key in client.get_prefix("full/"):
+        client.delete(key)
+    client.put("more", value)
 
 
 def first_example() -> None:
@@ -65,4 +95,4 @@ def first_example() -> None:
     assert not doctest.DocTestRunner(verbose=False).run(example).failed
 
 
-run(conditions, lost_response, invalid_arguments, foreign_responses, first_example)
+run(conditions, lost_response, invalid_arguments, foreign_responses, full_store, first_example)

@@ -35,6 +35,8 @@ class Proxy(BaseHTTPRequestHandler):
         headers = {name: value for name, value in self.headers.items() if name != "Host"}
         if refusal := Proxy.refusal(self.command, self.path):
             self.send_response_only(refusal[0])
+            if refusal[0] == 429:
+                self.send_header("Retry-After", "1")
             self.end_headers()
             self.wfile.write(refusal[1].encode())
             return

@@ -1,0 +1,103 @@
+//! `kv del --prefix`: lists the matching keys, asks for confirmation, and deletes them one by one.
+//!
+//! Invariant: a key is deleted only if it still has the value that it had when it was listed.
+
+use std::io::{self, Write};
+
+use serde_json::json;
+
+use super::DelArgs;
+use super::commands::{with_client, write_failure};
+use crate::cli::common::confirm;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::write_line;
+use crate::paxos::Slot;
+use crate::services::kv::{Error, KvClient};
+
+/// The number of names that are shown before the question.
+const SHOWN_NAMES_MAX: usize = 10;
+
+const QUESTION: &str = "Deleting these keys, and the whole history of any event topic among them, \
+                        cannot be undone. Continue?";
+
+#[derive(Default)]
+struct Counts {
+    deleted: usize,
+    skipped: usize,
+}
+
+pub(super) fn run(DelArgs { key: prefix, yes, common, .. }: &DelArgs) -> Result<(), Failure> {
+    // An unset shell variable must not delete everything.
+    if prefix.is_empty() {
+        let why = "the prefix is empty, so it would match every key and topic; nothing was deleted";
+        return Err(Failure::new(Status::Usage, why));
+    }
+    let cluster = common.cluster.cluster()?;
+    // The question can stay open for any time, so no connection is kept while it blocks the thread.
+    let listed = with_client(&cluster, common, async |client| Ok(client.list(prefix).await?))?;
+    if listed.is_empty() {
+        return write_line(&Counts::default().summary(common.json));
+    }
+    let preview = preview(prefix, &listed);
+    if common.json {
+        writeln!(io::stderr(), "{preview}").map_err(|error| Failure::system(&error))?;
+    } else {
+        write_line(&preview)?;
+    }
+    if !yes && !confirm::ask(QUESTION) {
+        return Err(Failure::new(Status::Failed, "canceled; nothing was deleted"));
+    }
+
+    let mut counts = Counts::default();
+    let outcome = with_client(&cluster, common, async |client| {
+        delete_all(client, &listed, &mut counts).await
+    });
+    // The counts also show how far a failed run has come.
+    let printed = write_line(&counts.summary(common.json));
+    outcome.and(printed)?;
+    if counts.skipped > 0 {
+        let why = "some keys changed after they were listed, and were not deleted";
+        return Err(Failure::new(Status::Failed, why));
+    }
+    Ok(())
+}
+
+fn preview(prefix: &str, listed: &[(String, Slot)]) -> String {
+    let mut lines = vec![format!("Keys and topics that start with {prefix:?}: {}", listed.len())];
+    lines.extend(listed.iter().take(SHOWN_NAMES_MAX).map(|(name, _)| format!("  {name}")));
+    if listed.len() > SHOWN_NAMES_MAX {
+        lines.push(format!("  and {} more", listed.len() - SHOWN_NAMES_MAX));
+    }
+    lines.join("\n")
+}
+
+async fn delete_all(
+    client: &KvClient,
+    listed: &[(String, Slot)],
+    counts: &mut Counts,
+) -> Result<(), Failure> {
+    for (name, slot) in listed {
+        match client.delete_listed(name, *slot).await {
+            // It does not matter who has deleted the key.
+            Ok(_) | Err(Error::Conflict { last_slot: None }) => counts.deleted += 1,
+            Err(Error::Conflict { .. }) => {
+                counts.skipped += 1;
+                // A closed standard error must not stop the remaining deletions.
+                let _ = writeln!(io::stderr(), "indelible: skipped {name} because it has changed");
+            }
+            Err(error) => return Err(write_failure(error)),
+        }
+    }
+    Ok(())
+}
+
+impl Counts {
+    fn summary(&self, as_json: bool) -> String {
+        let Counts { deleted, skipped } = self;
+        if as_json {
+            json!({ "deleted": deleted, "skipped": skipped }).to_string()
+        } else {
+            format!("deleted {deleted}, skipped {skipped}")
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Reads and deletes a prefix as a whole.
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Stdio;
+
+use futures_util::future::try_join_all;
+use indelible::paxos::NodeId;
+use indelible::services::kv::Change;
+use libtest_mimic::{Failed, Trial};
+use rexpect::process::WaitStatus;
+use rexpect::session::{PtySession, spawn_command};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::prefix_readers::{Pairs, PrefixReader};
+use super::{kv, open_client};
+use crate::api::clients::PYTHON;
+use crate::api::http_client::ApiGateway;
+use crate::api::python::Installed;
+use crate::api::{formatted, running};
+use crate::support::exit::USAGE;
+use crate::support::need::Need::{Program, Released};
+use crate::support::released::release;
+use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, test, test_if};
+
+pub(super) fn tests() -> Vec<Trial> {
+    let old = release("0.9.0");
+    let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old)]);
+    vec![
+        test_if("api::kv::large_prefix_survives_leader_kills", &python, || large_prefix(*PROGRAM)),
+        test_if("api::kv::large_prefix_works_with_0_9_nodes", &with_old, || {
+            large_prefix(old.program)
+        }),
+        test("api::kv::prefix_reads_have_the_documented_formats", formats),
+        test("api::kv::prefix_deletion_asks_and_skips_changed_keys", confirmation),
+        test("api::kv::prefix_deletion_needs_the_flag_and_a_prefix", safeguards),
+    ]
+}
+
+/// Fails if a read or a deletion stops after one page or at a failover, or goes beyond its prefix.
+/// Also fails if a token sees hidden keys, or if a page of only hidden keys ends its listing.
+async fn large_prefix(node_program: &str) -> Result<(), Failed> {
+    const OUTSIDE: [&str; 4] = ["ap", "app", "app0", "apple"];
+    let mut cluster = TestCluster::formatted(3)?;
+    for node in 0..3 {
+        cluster.set_program_of(NodeId(node), Path::new(node_program));
+    }
+    cluster.up().await?;
+    let tokens = "admin everything\nsome restricted topic:app/0007 topic:app/29* topic:apple\n";
+    fs::write(cluster.path("tokens"), tokens)?;
+    let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
+    let python = Installed::in_folder_of(&cluster)?;
+
+    let client = open_client(&cluster)?;
+    let all: Pairs = (0..3000).map(|it| (format!("app/{it:04}"), format!("value {it}"))).collect();
+    for chunk in all.chunks(250) {
+        try_join_all(chunk.iter().map(|(key, value)| client.put(key, value))).await?;
+    }
+    try_join_all(OUTSIDE.map(|key| client.put(key, "outside"))).await?;
+
+    let permitted = [&all[7..8], &all[2900..]].concat();
+    let through_gateway =
+        |secret| PrefixReader::through_gateway(&gateway.http, &python, secret, "app/");
+    let mut readers = Vec::new();
+    readers.extend(PrefixReader::native(&cluster, "app/")?.map(|reader| (reader, &all)));
+    readers.extend(through_gateway("everything").map(|reader| (reader, &all)));
+    readers.extend(through_gateway("restricted").map(|reader| (reader, &permitted)));
+    read_during_failover(&mut cluster, &mut readers).await?;
+
+    delete_during_failover(&mut cluster).await?;
+    assert!(kv(&cluster, "list").run()?.success()?.lines().eq(OUTSIDE));
+    for (reader, _) in &mut readers {
+        reader.expect(&[]).await?;
+    }
+    Ok(())
+}
+
+/// Kills the leader while all readers repeat their reads.
+async fn read_during_failover(
+    cluster: &mut TestCluster,
+    readers: &mut [(PrefixReader, &Pairs)],
+) -> Result<(), Failed> {
+    try_join_all(readers.iter_mut().map(|(reader, expected)| reader.expect(expected))).await?;
+    let is_over = Cell::new(false);
+    let reading = readers.iter_mut().map(async |(reader, expected)| {
+        while !is_over.get() {
+            reader.expect(expected).await?;
+        }
+        Ok::<(), Failed>(())
+    });
+    let killing = async {
+        let leader = cluster.wait_for_leader().await?;
+        cluster.kill(leader);
+        cluster.wait_for_leader().await?;
+        is_over.set(true);
+        cluster.restart(&[leader]).await
+    };
+    tokio::try_join!(try_join_all(reading), killing).map(drop)
+}
+
+/// Deletes `app/`, and kills the leader after the first 100 of its 3,000 keys.
+async fn delete_during_failover(cluster: &mut TestCluster) -> Result<(), Failed> {
+    let leader = cluster.wait_for_leader().await?;
+    let mut watch = open_client(cluster)?.watch("app/").await?;
+    let output = cluster.path("deleted");
+    let mut deletion = kv(cluster, "del --prefix app/").stdout(File::create(&output)?).start()?;
+    let mut deleted = 0;
+    while deleted < 3000 {
+        if let Change::Delete(_) = timeout(TIMEOUT, watch.recv()).await?? {
+            deleted += 1;
+            if deleted == 100 {
+                cluster.kill(leader);
+            }
+        }
+    }
+    assert!(deletion.ended().await?.success());
+    let printed = fs::read_to_string(output)?;
+    let end = "  app/0009\n  and 2990 more\ndeleted 3000, skipped 0\n";
+    assert!(printed.contains("\"app/\": 3000\n") && printed.ends_with(end), "{printed}");
+    cluster.restart(&[leader]).await
+}
+
+/// Fails if a value can forge a line, if JSON is parsed instead of returned as text, or if an empty
+/// result is an error.
+async fn formats() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let run = |line: &str| kv(&cluster, line).run()?.success();
+    let text_slot = open_client(&cluster)?.put("app/a", "x\napp/c forged").await?.0;
+    http.with("Content-Type: application/json")
+        .send("PUT /v1/kv/app/b", "1.50")
+        .await?
+        .expect(204)?;
+    run("put apple 1")?;
+
+    assert_eq!(run("get --prefix app/")?, "app/a x\\u{a}app/c forged\napp/b 1.50\n");
+    let single_reads = run("get app/a --json")? + &run("get app/b --json")?;
+    assert_eq!(run("get --prefix app/ --json")?, single_reads);
+    assert_eq!(run("get --prefix none/")?, "");
+    assert_eq!(kv(&cluster, "get --prefix").arg("").run()?.success()?.lines().count(), 3);
+
+    let json_slot = kv(&cluster, "get app/b --json").run()?.json()["slot"].take();
+    let keys = json!([
+        { "key": "app/a", "slot": text_slot, "value": "x\napp/c forged" },
+        { "key": "app/b", "slot": json_slot, "value": "1.50" },
+    ]);
+    let page = http.call("GET /v1/kv?prefix=app/").await?.ok();
+    assert_eq!(page, json!({ "keys": keys, "next": null }));
+    assert_eq!(http.call("GET /v1/kv?after=app/b").await?.ok()["keys"][0]["key"], "apple");
+    for request in ["GET /v1/kv?prefix=a*", "GET /v1/kv?recurse", "GET /v1/kv/?prefix=app/"] {
+        http.call(request).await?.fails("400 bad_request");
+    }
+    http.call("DELETE /v1/kv?prefix=app/").await?.fails("405 method_not_allowed");
+    Ok(())
+}
+
+/// Fails if `del --prefix` deletes without consent, deletes a key that has changed since the
+/// question, counts a missing key as skipped, or spares a topic whose name is not a valid key.
+async fn confirmation() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let client = open_client(&cluster)?;
+    for key in ["app/changed", "app/gone", "app/same"] {
+        client.put(key, "1").await?;
+    }
+    gateway.http.publish("app%2F%2Fevents", "1").await?;
+    let list = || kv(&cluster, "list").run()?.success();
+    let ask = || -> Result<PtySession, Failed> {
+        let mut terminal = on_terminal(&cluster, "del --prefix app/")?;
+        let shown = terminal.exp_string("[y/N]")?;
+        for part in [": 4\r\n", "  app//events\r\n", "  app/same\r\n", "history of any event topic"]
+        {
+            assert!(shown.contains(part), "{shown}");
+        }
+        Ok(terminal)
+    };
+
+    let mut declined = ask()?;
+    declined.send_line("")?;
+    expect_exit(declined, 1, "nothing was deleted")?;
+    assert_eq!(list()?.lines().count(), 4);
+
+    let mut confirmed = ask()?;
+    client.put("app/changed", "2").await?;
+    client.delete("app/gone").await?;
+    client.put("app/new", "1").await?;
+    confirmed.send_line("y")?;
+    confirmed.exp_string("skipped app/changed")?;
+    expect_exit(confirmed, 1, "deleted 3, skipped 1")?;
+    assert_eq!(list()?, "app/changed\napp/new\n");
+    assert!(gateway.http.events("app%2F%2Fevents").await?.is_empty());
+
+    expect_exit(on_terminal(&cluster, "del --prefix app/c --yes")?, 0, "deleted 1, skipped 0")?;
+    for deleted in [1, 0] {
+        let output = kv(&cluster, "del --prefix app/ --json").run()?.prints(0, "")?;
+        assert_eq!(output.json(), json!({ "deleted": deleted, "skipped": 0 }));
+    }
+    Ok(())
+}
+
+fn on_terminal(cluster: &TestCluster, line: &str) -> Result<PtySession, Failed> {
+    let mut command = kv(cluster, line);
+    command.stdin(Stdio::inherit());
+    Ok(spawn_command(command, Some(TIMEOUT.as_secs() * 1000))?)
+}
+
+fn expect_exit(mut terminal: PtySession, status: i32, text: &str) -> Result<(), Failed> {
+    let printed = terminal.exp_eof()?;
+    assert!(printed.contains(text), "{printed}");
+    let ended = terminal.process().wait()?;
+    assert!(matches!(ended, WaitStatus::Exited(_, code) if code == status), "{ended:?}: {printed}");
+    Ok(())
+}
+
+/// Fails if an environment variable or an empty argument causes a mass deletion.
+async fn safeguards() -> Result<(), Failed> {
+    let mut cluster = formatted("all", 1)?;
+    kv(&cluster, "del --prefix --yes").arg("").run()?.fails(USAGE, "the prefix is empty")?;
+    kv(&cluster, "del --prefix app --if-last=1").run()?.fails(USAGE, "--if-last")?;
+    kv(&cluster, "del --prefix app*").run()?.fails(USAGE, "invalid prefix")?;
+
+    cluster.up().await?;
+    kv(&cluster, "put app/a 1").run()?.success()?;
+    let variables = [("INDELIBLE_PREFIX", "1"), ("INDELIBLE_YES", "1")];
+    assert_eq!(kv(&cluster, "del app").envs(variables).run()?.success()?, "");
+    assert_eq!(kv(&cluster, "list").run()?.success()?, "app/a\n");
+    Ok(())
+}
