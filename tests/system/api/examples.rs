@@ -24,7 +24,7 @@ pub(super) async fn topics() -> Result<(), Failed> {
     run_page(include_str!("../../../docs/topics.md")).await
 }
 
-/// Runs the blocks in order on a new cluster. Only the address and `if_last` are replaced.
+/// Runs the blocks in order on a new cluster. Only the address is replaced.
 async fn run_page(page: &str) -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
@@ -35,19 +35,12 @@ async fn run_page(page: &str) -> Result<(), Failed> {
     for block in blocks.filter(|block| !block.contains("curl -N")) {
         let commands: Vec<&str> = block.lines().filter_map(|it| it.strip_prefix("$ ")).collect();
         let documented: Vec<&str> = block.lines().filter(|it| !it.starts_with("$ ")).collect();
-        let mut script = commands.join("\n").replace("127.0.0.1:7081", &gateway.http.address);
-        if let Some((shown, real)) = slots.last_key_value() {
-            script = script.replace(&format!("if_last={shown}"), &format!("if_last={real}"));
-        }
+        let script = commands.join("\n").replace("127.0.0.1:7081", &gateway.http.address);
 
         let mut shell = command("sh", "-ec");
         shell.arg(script).env("no_proxy", "*");
         shell.env("API", format!("http://{}/v1", gateway.http.address));
         let out = shell.run_async().await?.success()?;
-        if let Some(status) = documented.first().copied().filter(|it| it.starts_with("HTTP/")) {
-            assert!(out.starts_with(status), "{block}{out}");
-            continue;
-        }
 
         let (expected, actual) = (responses(&documented.concat())?, responses(&out)?);
         assert_eq!(actual.len(), expected.len(), "{block}{out}");
