@@ -61,7 +61,7 @@ impl Echo {
 pub(crate) struct Caller(TcpStream);
 
 impl Session for Caller {
-    async fn write(&mut self, mut value: Vec<u8>) -> Outcome<()> {
+    async fn write(&mut self, _key: &str, mut value: Vec<u8>) -> Outcome<()> {
         self.0.write_all(&value).await?;
         self.0.read_exact(&mut value).await?;
         Ok(())

@@ -87,8 +87,8 @@ impl Etcd {
 pub(crate) struct Caller {
     requests: SendRequest<Bytes>,
     address: String,
-    /// The key of this client's writes, or of its lock.
-    key: Vec<u8>,
+    /// The key of the lock that this client holds.
+    lock_key: Vec<u8>,
     lease: u64,
     watch: Option<(SendStream<Bytes>, RecvStream)>,
 }
@@ -98,8 +98,7 @@ impl Caller {
         let (requests, connection) = h2::client::handshake(dialer.connect(port).await?).await?;
         tokio::spawn(connection);
         let address = format!("{}://127.0.0.1:{port}", dialer.scheme());
-        let key = uuid::Uuid::new_v4().to_string().into();
-        Ok(Caller { requests, address, key, lease: 0, watch: None })
+        Ok(Caller { requests, address, lock_key: Vec::new(), lease: 0, watch: None })
     }
 
     async fn send(
@@ -151,14 +150,17 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 impl Session for Caller {
-    async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
-        self.call(PUT, &[Data(1, &self.key), Data(2, &value)]).await.map(drop)
+    async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
+        self.call(PUT, &[Data(1, key.as_bytes()), Data(2, &value)]).await.map(drop)
     }
 }
 
 impl Reader for Caller {
-    async fn read(&mut self) -> Outcome<()> {
-        self.call(RANGE, &[Data(1, &self.key)]).await.map(drop)
+    async fn read(&mut self, key: &str) -> Outcome<Bytes> {
+        let range = self.call(RANGE, &[Data(1, key.as_bytes())]).await?;
+        // RangeResponse: 2 pairs, of which 5 is the value.
+        let value = field(&range, 2).and_then(|pair| field(pair, 5)).ok_or("no value")?;
+        Ok(range.slice_ref(value))
     }
 }
 
@@ -191,12 +193,12 @@ impl Api for Caller {
         }
         let request = [Data(1, name.as_bytes()), Number(2, self.lease)];
         let grant = self.call("/v3lockpb.Lock/Lock", &request).await?;
-        self.key = field(&grant, 2).ok_or("no key")?.into();
+        self.lock_key = field(&grant, 2).ok_or("no key")?.into();
         Ok(())
     }
 
     async fn unlock(&mut self) -> Outcome<()> {
-        self.call("/v3lockpb.Lock/Unlock", &[Data(1, &self.key)]).await.map(drop)
+        self.call("/v3lockpb.Lock/Unlock", &[Data(1, &self.lock_key)]).await.map(drop)
     }
 
     async fn watch(&mut self, key: &str, is_lock: bool) -> Outcome<()> {

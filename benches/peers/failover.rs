@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::load::{Session, value};
+use super::load::{Session, key, value};
 use super::servers::{self, Layout, retry};
 use super::system::System;
 use super::tables::Tables;
@@ -38,7 +37,7 @@ pub(crate) async fn run(has_tls: bool, options: &Options, tables: &mut Tables) -
     for mut system in System::start_all(folder.path(), layout, options).await? {
         let watch = match &system {
             System::Indelible(ours) => {
-                Watch::start(try_join_all((0..CLIENTS).map(|_| ours.roaming())).await?)
+                Watch::start((0..CLIENTS).map(|_| ours.roaming()).collect::<Outcome<_>>()?)
             }
             System::Etcd(it) => {
                 let dialer = it.dialer.clone();
@@ -60,7 +59,7 @@ pub(crate) async fn run(has_tls: bool, options: &Options, tables: &mut Tables) -
             }
             gaps.sort_unstable();
             let (name, median, longest) = (system.name(), gaps[faults / 2], gaps[faults - 1]);
-            println!("{name:<11} {fault}: gap {median:.2?}, at most {longest:.2?} in {faults}");
+            println!("{name:<14} {fault}: gap {median:.2?}, at most {longest:.2?} in {faults}");
             tables.add_gap(format!("{}{fault}", if has_tls { "TLS, " } else { "" }), name, median);
         }
     }
@@ -114,8 +113,9 @@ impl Watch {
         for (index, mut session) in sessions.into_iter().enumerate() {
             let acknowledged = Arc::clone(&acknowledged);
             clients.spawn(async move {
+                let key = key(index);
                 for number in 0.. {
-                    if session.write(value(index, number, 256)).await.is_ok() {
+                    if session.write(&key, value(index, number, 256)).await.is_ok() {
                         acknowledged.record();
                     }
                 }
@@ -164,7 +164,7 @@ where
     C: Fn(u16) -> F + Send + 'static,
     F: Future<Output = Outcome<S>> + Send,
 {
-    async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
+    async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => {
@@ -173,7 +173,7 @@ where
                 timeout(SILENCE_TIMEOUT, (self.connect)(self.ports[self.next])).await??
             }
         };
-        timeout(SILENCE_TIMEOUT, session.write(value)).await??;
+        timeout(SILENCE_TIMEOUT, session.write(key, value)).await??;
         self.session = Some(session);
         Ok(())
     }

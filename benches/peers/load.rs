@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
@@ -12,21 +13,42 @@ use super::servers::Usage;
 
 /// A client with a connection, which performs one write at a time.
 pub(crate) trait Session: Send + 'static {
-    /// Writes `value` and returns when the cluster has acknowledged it.
-    fn write(&mut self, value: Vec<u8>) -> impl Future<Output = Outcome<()>> + Send;
+    /// Overwrites `key` and returns when the cluster has acknowledged the write. A system without
+    /// keys appends the value instead.
+    fn write(&mut self, key: &str, value: Vec<u8>) -> impl Future<Output = Outcome<()>> + Send;
 }
 
-/// A client that can also read linearizably.
+/// A client that can also read.
 pub(crate) trait Reader: Session {
-    fn read(&mut self) -> impl Future<Output = Outcome<()>> + Send;
+    /// Returns the value of `key`.
+    fn read(&mut self, key: &str) -> impl Future<Output = Outcome<Bytes>> + Send;
 }
 
-/// A session that reads in place of each write.
-pub(crate) struct Reading<R>(pub(crate) R);
+/// The size of the value that a read fetches.
+const READ_BYTES: usize = 256;
+
+/// A session that reads in place of each write, and fails if it gets a wrong value.
+pub(crate) struct Reading<R> {
+    reader: R,
+    expected: Vec<u8>,
+}
+
+impl<R: Reader> Reading<R> {
+    /// Stores the value that this client will read.
+    pub(crate) async fn prepare(mut reader: R, client: usize) -> Outcome<Reading<R>> {
+        let expected = value(client, 0, READ_BYTES);
+        reader.write(&key(client), expected.clone()).await?;
+        Ok(Reading { reader, expected })
+    }
+}
 
 impl<R: Reader> Session for Reading<R> {
-    async fn write(&mut self, _value: Vec<u8>) -> Outcome<()> {
-        self.0.read().await
+    async fn write(&mut self, key: &str, _value: Vec<u8>) -> Outcome<()> {
+        let value = self.reader.read(key).await?;
+        if value != self.expected {
+            return Err(format!("{key} has the wrong value: {value:?}").into());
+        }
+        Ok(())
     }
 }
 
@@ -72,12 +94,13 @@ pub(crate) async fn run<S: Session>(
         loops.spawn(async move {
             // A histogram for each client would fill the caches that the servers share.
             let mut latency = Vec::new();
+            let key = key(index);
             for number in 0_u64.. {
                 if ends.load(Ordering::Relaxed) {
                     break;
                 }
                 let began = Instant::now();
-                session.write(value(index, number, bytes)).await?;
+                session.write(&key, value(index, number, bytes)).await?;
                 // A write that began in the warm-up counts too, or slow systems would lose more.
                 if counts.load(Ordering::Relaxed) && !ends.load(Ordering::Relaxed) {
                     latency.push(began.elapsed().as_micros() as u32);
@@ -99,6 +122,12 @@ pub(crate) async fn run<S: Session>(
         }
     }
     Ok(Measured { latency_us, usage })
+}
+
+/// The key that a client uses in every case and round. Fresh keys would exceed Indelible's limit of
+/// 4 MiB for all values together.
+pub(crate) fn key(client: usize) -> String {
+    format!("bench/{client}")
 }
 
 /// A value that differs from all others of this load.

@@ -6,6 +6,9 @@
 //! until its rate is steady. Clients connect before the measured time. A system that is not on the
 //! `PATH` is reported and left out. The run ends with the tables of docs/performance.md.
 //!
+//! Client N of Indelible, etcd and ZooKeeper overwrites or reads the key `bench/N`. The clients of
+//! NATS append to one stream.
+//!
 //! `make bench-peers PART="long reads"` runs some of the [`PARTS`]. `--peers` selects some of the
 //! [`PEERS`] or `none`, and `--against PROGRAM` adds another build of Indelible.
 
@@ -17,6 +20,7 @@ mod echo;
 mod etcd;
 mod failover;
 mod gateway;
+mod keys;
 mod load;
 mod nats;
 mod ours;
@@ -50,7 +54,7 @@ const PARTS: [(&str, &str); 15] = [
     ("tls", "writes of all sizes, with mutual TLS on every connection"),
     ("short", "writes of 256 bytes, beside a server that only echoes"),
     ("long", "writes of 4 KiB and 64 KiB"),
-    ("reads", "reads, which are linearizable except for ZooKeeper's"),
+    ("reads", "reads of 256 bytes, which are linearizable except for ZooKeeper's"),
     ("five", "five nodes"),
     ("far", "a round trip of 40 ms between nodes"),
     ("failover", "a leader that is killed, or falls silent"),
@@ -66,6 +70,10 @@ const PARTS: [(&str, &str); 15] = [
 
 const USAGE: &str = "peers [PART..] [--rounds N] [--seconds S] [--clients N,N..] [--kills N] \
                      [--plot FILE.svg] [--peers NAME,NAME..] [--against PROGRAM]";
+
+/// Each client has a key, and Indelible stores at most this many. Their 256-byte values and the 16
+/// values of 64 KiB also fit into its limit of 4 MiB.
+const CLIENTS_MAX: usize = 10_000;
 
 #[derive(Clone)]
 struct Options {
@@ -129,7 +137,11 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
             }
             "--clients" => {
                 let counts: Outcome<_> = value()?.split(',').map(|it| number(&arg, it)).collect();
-                options.clients = Some(counts?);
+                let counts: Vec<usize> = counts?;
+                if counts.iter().any(|count| *count > CLIENTS_MAX) {
+                    return Err(format!("{arg} must be at most {CLIENTS_MAX}").into());
+                }
+                options.clients = Some(counts);
             }
             "--plot" => options.plot = Some(value()?.into()),
             "--peers" => {

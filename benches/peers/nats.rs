@@ -1,4 +1,6 @@
 //! NATS JetStream, over its text protocol: one stream in files, with a replica on each server.
+//!
+//! A write appends a message to the stream, whereas the other systems overwrite a key.
 
 use std::io::Write;
 use std::path::Path;
@@ -133,7 +135,7 @@ impl Caller {
 }
 
 impl Session for Caller {
-    async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
+    async fn write(&mut self, _key: &str, value: Vec<u8>) -> Outcome<()> {
         self.call(STREAM, &value).await.map(drop)
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::Cluster;
-use indelible::client::{Client, Probe, new_id};
+use indelible::client::{Probe, new_id};
 use indelible::cluster::Access;
 use indelible::net::tls::{self, Mode, Tls};
 use indelible::paxos::{ClientId, NodeId, Request, RequestNumber};
-use indelible::services::chat::Message;
+use indelible::services::kv::KvClient;
 use indelible::wire::client::Outcome::Applied;
 use indelible::wire::client::{FromNode, NodeStatus, Role, ToNode};
 use indelible::wire::frame;
@@ -19,13 +19,13 @@ use indelible::wire::introduction::Introduction;
 use indelible::wire::protocol::INTRODUCED;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
-use super::Outcome;
 use super::load::{Reader, Session};
 use super::servers::{self, Layout, Links, Server, retry};
 use super::tls::{CLIENT, Dialer, Stream};
+use super::{Outcome, keys};
 
-/// The first byte of the chat's commands and queries in `all`.
-const CHAT_TAG: &[u8] = b"c";
+/// The name of this build with `--commit sled`.
+pub(crate) const SLED: &str = "indelible-sled";
 
 pub(crate) struct Ours {
     pub(crate) name: &'static str,
@@ -56,7 +56,8 @@ pub(crate) async fn start(
     let cluster = Cluster::from_addresses(&format!("{name}-{}", links.own[0]), &addresses)?;
     let (cluster, file) = (cluster.with_all_services(), folder.join("cluster.toml"));
     std::fs::create_dir_all(&folder)?;
-    cluster.write(&file)?;
+    // With TLS, only admins may write keys.
+    std::fs::write(&file, format!("{}\n[tls]\nadmins = [\"{CLIENT}\"]\n", cluster.to_toml()))?;
     let (authority, mut dialer) = (layout.authority(&folder)?, Dialer::default());
     if let Some(authority) = &authority {
         let certs = authority.issue(CLIENT)?;
@@ -146,10 +147,8 @@ impl Ours {
     }
 
     /// A session of the client library, which finds the next leader by itself.
-    pub(crate) async fn roaming(&self) -> Outcome<Client> {
-        let mut client = Client::connect(&self.cluster);
-        client.write(b"begin".to_vec()).await?;
-        Ok(client)
+    pub(crate) fn roaming(&self) -> Outcome<KvClient> {
+        Ok(KvClient::open(&self.cluster, Duration::from_secs(15))?)
     }
 }
 
@@ -174,16 +173,16 @@ impl Caller {
 }
 
 impl Session for Caller {
-    async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
+    async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
         self.last += 1;
         let (client, number) = (self.client, RequestNumber(self.last));
-        let body = [CHAT_TAG, &message(value)].concat().into();
+        let body = keys::put(key, value);
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
         self.send(frame::framed(&ToNode::Request(request))).await?;
         loop {
             match frame::open(&self.frame().await?)? {
                 FromNode::Reply { outcome, .. } => {
-                    // The room answers a line with nothing, unless it refuses the line.
+                    // The reply is empty, unless the service has rejected the write.
                     let is_stored = matches!(&outcome, Applied(reply) if reply.is_empty());
                     return if is_stored { Ok(()) } else { Err(format!("{outcome:?}").into()) };
                 }
@@ -195,26 +194,21 @@ impl Session for Caller {
 }
 
 impl Reader for Caller {
-    /// Sends the chat service a query with a short answer.
-    async fn read(&mut self) -> Outcome<()> {
+    async fn read(&mut self, key: &str) -> Outcome<Bytes> {
         self.last += 1;
-        let query = ToNode::Query { id: self.last, body: Bytes::from_static(CHAT_TAG) };
+        let query = ToNode::Query { id: self.last, body: keys::get(key) };
         self.send(frame::framed(&query)).await?;
         loop {
             if let FromNode::Answer { result, .. } = frame::open(&self.frame().await?)? {
-                return result.map(drop).map_err(|why| format!("{why:?}").into());
+                return keys::decode_value(&result.map_err(|why| format!("{why:?}"))?);
             }
         }
     }
 }
 
-impl Session for Client {
-    async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
-        self.submit(message(value)).await?.reply().await?;
+impl Session for KvClient {
+    async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
+        self.put(key, str::from_utf8(&value)?).await?;
         Ok(())
     }
-}
-
-fn message(text: Vec<u8>) -> Bytes {
-    Message { sender: CLIENT.into(), text: text.into() }.encode()
 }

@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
-use super::nats;
 use super::report::{Report, Row};
+use super::{nats, ours};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 460.0;
@@ -12,8 +12,9 @@ const HEIGHT: f64 = 460.0;
 const MARGIN: [f64; 4] = [64.0, 20.0, 100.0, 48.0];
 
 /// A colour for each system. Each has a contrast above 4.5 on white.
-const COLOURS: [(&str, &str); 6] = [
+const COLOURS: [(&str, &str); 7] = [
     ("indelible", "#1b4fbf"),
+    (ours::SLED, "#00707a"),
     ("etcd", "#b3261e"),
     ("zookeeper", "#8a5300"),
     (nats::SYNCED, "#1e6b34"),

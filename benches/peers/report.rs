@@ -55,7 +55,7 @@ impl Row {
 
     pub(crate) fn print_heading() {
         println!(
-            "{:<11} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
+            "{:<14} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
             "system",
             "clients",
             "bytes",
@@ -79,7 +79,7 @@ impl fmt::Display for Row {
         let (clients, bytes) = (case.clients, case.bytes.unwrap_or(0));
         write!(
             f,
-            "{system:<11} {clients:>7} {bytes:>6} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} \
+            "{system:<14} {clients:>7} {bytes:>6} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} \
              {flushes:>9.3} {wake_ups:>9.2} {servers_us:>11.0} {clients_us:>11.0} \
              {amplification:>8.2} {memory_mb:>7}"
         )

@@ -1,6 +1,7 @@
 //! One interface for all systems under test.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,8 +15,8 @@ use super::servers::{self, Layout, Server, retry};
 use super::zookeeper::{self, ZooKeeper};
 use super::{Options, Outcome};
 
-/// The names of the systems that Indelible is compared with.
-pub(crate) const PEERS: [&str; 4] = ["etcd", "zookeeper", nats::SYNCED, nats::UNSYNCED];
+/// The names of the systems that Indelible's default configuration is compared with.
+pub(crate) const PEERS: [&str; 5] = [ours::SLED, "etcd", "zookeeper", nats::SYNCED, nats::UNSYNCED];
 
 /// A system under test.
 pub(crate) enum System {
@@ -34,16 +35,18 @@ impl System {
         layout: Layout,
         options: &Options,
     ) -> Outcome<Vec<System>> {
-        let ours = async |name, program: &Path| {
-            let ours = ours::start(name, program, folder, layout, |_, _| ()).await?;
+        let ours = async |name, program: &Path, flags: &[&str]| {
+            let add_flags = |_, command: &mut Command| _ = command.args(flags);
+            let ours = ours::start(name, program, folder, layout, add_flags).await?;
             Outcome::Ok(System::Indelible(Box::new(ours)))
         };
-        let mut systems = vec![ours("indelible", &ours::program()).await?];
+        let mut systems = vec![ours("indelible", &ours::program(), &[]).await?];
         if let Some(program) = &options.against {
-            systems.push(ours("other", program).await?);
+            systems.push(ours("other", program, &[]).await?);
         }
         let peer = async |name| {
             Outcome::Ok(match name {
+                ours::SLED => ours(name, &ours::program(), &["--commit=sled"]).await?,
                 "etcd" => System::Etcd(etcd::start(folder, layout).await?),
                 "zookeeper" => System::ZooKeeper(zookeeper::start(folder, layout).await?),
                 _ => System::Nats(nats::start(name, folder, layout).await?),
@@ -131,21 +134,28 @@ impl System {
         let (load, leader) = ((case, plan, self.processes()), self.leader().await?);
         match (self, case.bytes) {
             (System::Indelible(ours), Some(_)) => {
-                run(load, async || ours.session(leader).await).await
+                run(load, async |_| ours.session(leader).await).await
             }
             (System::Indelible(ours), None) => {
-                run(load, async || ours.session(leader).await.map(Reading)).await
+                run(load, async |client| {
+                    Reading::prepare(ours.session(leader).await?, client).await
+                })
+                .await
             }
-            (System::Etcd(etcd), Some(_)) => run(load, async || etcd.session(leader).await).await,
+            (System::Etcd(etcd), Some(_)) => run(load, async |_| etcd.session(leader).await).await,
             (System::Etcd(etcd), None) => {
-                run(load, async || etcd.session(leader).await.map(Reading)).await
+                run(load, async |client| {
+                    Reading::prepare(etcd.session(leader).await?, client).await
+                })
+                .await
             }
             (System::ZooKeeper(it), None) => {
-                run(load, async || it.session(leader).await.map(Reading)).await
+                run(load, async |client| Reading::prepare(it.session(leader).await?, client).await)
+                    .await
             }
-            (System::ZooKeeper(it), _) => run(load, async || it.session(leader).await).await,
-            (System::Nats(nats), _) => run(load, async || nats.session(leader).await).await,
-            (System::Echo(echo), _) => run(load, async || echo.session().await).await,
+            (System::ZooKeeper(it), _) => run(load, async |_| it.session(leader).await).await,
+            (System::Nats(nats), _) => run(load, async |_| nats.session(leader).await).await,
+            (System::Echo(echo), _) => run(load, async |_| echo.session().await).await,
         }
     }
 }
@@ -156,14 +166,14 @@ fn is_steady(rates: &[u64], span: usize) -> bool {
     sums.next().zip(sums.next()).is_some_and(|(last, before)| last * 100 <= before * 103)
 }
 
-async fn run<S: Session>(
+async fn run<S: Session, F: Future<Output = Outcome<S>>>(
     (case, plan, servers): (Case, Plan, Vec<u32>),
-    open: impl AsyncFn() -> Outcome<S>,
+    open: impl Fn(usize) -> F,
 ) -> Outcome<Measured> {
     let mut sessions = Vec::with_capacity(case.clients);
-    // Each of ZooKeeper's sessions begins with two writes, which take long over a slow link.
+    // Each of ZooKeeper's sessions begins with a write, which takes long over a slow link.
     while sessions.len() < case.clients {
-        let some = (sessions.len()..case.clients).take(32).map(|_| open());
+        let some = (sessions.len()..case.clients).take(32).map(&open);
         sessions.extend(futures_util::future::try_join_all(some).await?);
     }
     load::run(sessions, case.bytes.unwrap_or(0), plan, &servers).await

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::load::Case;
-use super::nats;
 use super::report::{Report, Row};
+use super::{nats, ours};
 
 /// The results of all parts that compare systems.
 #[derive(Default)]
@@ -114,10 +114,11 @@ impl Tables {
 fn heading(system: &str) -> &str {
     match system {
         "indelible" => "Indelible",
+        ours::SLED => "Indelible, sled mode",
         "other" => "the other build",
         "zookeeper" => "ZooKeeper",
-        nats::SYNCED => "NATS, sync always",
-        nats::UNSYNCED => "NATS, default (can lose acknowledged writes)",
+        nats::SYNCED => "NATS (appends), sync always",
+        nats::UNSYNCED => "NATS (appends), default (can lose acknowledged writes)",
         name => name,
     }
 }

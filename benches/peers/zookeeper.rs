@@ -1,4 +1,4 @@
-//! ZooKeeper 3, over its own protocol: a session, one node for each client, and `setData`.
+//! ZooKeeper 3, over its own protocol: a key is a znode, accessed with `setData` and `getData`.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,12 +12,23 @@ use super::load::{Reader, Session};
 use super::servers::{Layout, Links, Server, free_ports, retry};
 use super::tls::{CLIENT, Dialer, Stream};
 
-/// Where Debian's package `zookeeper` has it.
+/// Where Debian's package `libzookeeper-java` has it.
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 
 /// The parts of Netty that TLS needs, and that the manifest of [`JAR`] does not list.
 const NETTY_JARS: &str = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar:\
                           /usr/share/java/netty-transport-native-unix-common.jar";
+
+const CREATE: i32 = 1;
+const GET_DATA: i32 = 4;
+const SET_DATA: i32 = 5;
+
+/// The error code for a znode that does not exist.
+const NO_NODE: ErrorCode = ErrorCode(-101);
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("ZooKeeper's error {0}")]
+struct ErrorCode(i32);
 
 pub(crate) struct ZooKeeper {
     pub(crate) servers: Vec<Server>,
@@ -32,7 +43,7 @@ pub(crate) struct ZooKeeper {
 /// Starts servers with the defaults that they come with.
 pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<ZooKeeper> {
     if !Path::new(JAR).exists() {
-        return Err(format!("{JAR} is missing (Debian: zookeeper)").into());
+        return Err(format!("{JAR} is missing (Debian: libzookeeper-java)").into());
     }
     let (folder, links) = (folder.join("zookeeper"), Links::new(layout)?);
     let (plain_ports, elections) = (free_ports(layout.nodes)?, free_ports(layout.nodes)?);
@@ -67,7 +78,9 @@ pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<ZooKeeper> {
         servers.push(Server::start(command, &own)?);
     }
     let zookeeper = ZooKeeper { servers, ports, plain_ports, dialer, _links: links };
-    retry(|| zookeeper.leader()).await?;
+    // The parent of all keys.
+    retry(async || zookeeper.session(zookeeper.leader().await?).await?.create("bench", b"").await)
+        .await?;
     Ok(zookeeper)
 }
 
@@ -111,14 +124,13 @@ impl ZooKeeper {
 /// A session with one call at a time.
 pub(crate) struct Caller {
     stream: BufReader<Box<dyn Stream>>,
-    path: String,
     last: i32,
 }
 
 impl Caller {
     pub(crate) async fn connect(dialer: Dialer, port: u16) -> Outcome<Caller> {
         let stream = BufReader::new(dialer.connect(port).await?);
-        let mut caller = Caller { stream, path: format!("/{}", uuid::Uuid::new_v4()), last: 0 };
+        let mut caller = Caller { stream, last: 0 };
         // ConnectRequest: protocol, last zxid, time-out, session, password.
         let mut connect = BytesMut::new();
         connect.put_i32(0);
@@ -127,21 +139,25 @@ impl Caller {
         connect.put_i64(0);
         put_bytes(&mut connect, &[0; 16]);
         caller.exchange(&connect).await?;
+        Ok(caller)
+    }
+
+    async fn create(&mut self, key: &str, value: &[u8]) -> Outcome<()> {
         // CreateRequest: path, data, access rules (all may do all), flags.
         let mut create = BytesMut::new();
-        put_bytes(&mut create, caller.path.as_bytes());
-        put_bytes(&mut create, b"");
+        put_path(&mut create, key);
+        put_bytes(&mut create, value);
         create.put_i32(1);
         create.put_i32(31);
         put_bytes(&mut create, b"world");
         put_bytes(&mut create, b"anyone");
         create.put_i32(0);
-        caller.call(1, &create).await?;
-        Ok(caller)
+        self.call(CREATE, &create).await.map(drop)
     }
 
-    /// Calls an operation. Answers begin with the call's number, a zxid, and an error code.
-    async fn call(&mut self, operation: i32, request: &[u8]) -> Outcome<()> {
+    /// Calls an operation, and returns the answer after its header: the call's number, a zxid, and
+    /// an error code.
+    async fn call(&mut self, operation: i32, request: &[u8]) -> Outcome<Bytes> {
         self.last = self.last.wrapping_add(1) & i32::MAX;
         let mut message = BytesMut::with_capacity(8 + request.len());
         message.put_i32(self.last);
@@ -153,8 +169,8 @@ impl Caller {
         }
         answer.advance(8);
         match answer.get_i32() {
-            0 => Ok(()),
-            error => Err(format!("ZooKeeper's error {error}").into()),
+            0 => Ok(answer),
+            code => Err(ErrorCode(code).into()),
         }
     }
 
@@ -171,25 +187,38 @@ impl Caller {
 }
 
 impl Session for Caller {
-    async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
+    async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
         // SetDataRequest: path, data, any version.
-        let mut set = BytesMut::with_capacity(value.len() + self.path.len() + 12);
-        put_bytes(&mut set, self.path.as_bytes());
+        let mut set = BytesMut::with_capacity(value.len() + key.len() + 13);
+        put_path(&mut set, key);
         put_bytes(&mut set, &value);
         set.put_i32(-1);
-        self.call(5, &set).await
+        match self.call(SET_DATA, &set).await {
+            // This happens once for each key, during the warm-up.
+            Err(error) if error.downcast_ref() == Some(&NO_NODE) => self.create(key, &value).await,
+            outcome => outcome.map(drop),
+        }
     }
 }
 
 impl Reader for Caller {
     /// The server answers from its own state, so the read is not linearizable.
-    async fn read(&mut self) -> Outcome<()> {
+    async fn read(&mut self, key: &str) -> Outcome<Bytes> {
         // GetDataRequest: path, no watch.
         let mut get = BytesMut::new();
-        put_bytes(&mut get, self.path.as_bytes());
+        put_path(&mut get, key);
         get.put_u8(0);
-        self.call(4, &get).await
+        // GetDataResponse: data, metadata.
+        let mut answer = self.call(GET_DATA, &get).await?;
+        let length = usize::try_from(answer.try_get_i32()?)?;
+        Ok(answer.slice_ref(answer.get(..length).ok_or("a short answer")?))
     }
+}
+
+fn put_path(to: &mut BytesMut, key: &str) {
+    to.put_i32(1 + key.len() as i32);
+    to.put_u8(b'/');
+    to.put(key.as_bytes());
 }
 
 fn put_bytes(to: &mut BytesMut, bytes: &[u8]) {
