@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::Outcome;
 use super::servers::Usage;
@@ -80,6 +81,9 @@ pub(crate) struct Measured {
 
 const LATENCY_MAX_US: u64 = 60_000_000;
 
+/// How long the end of a load waits for the answer to a client's last request.
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Runs the loop with these sessions against servers with these process ids.
 pub(crate) async fn run<S: Session>(
     sessions: Vec<S>,
@@ -116,7 +120,10 @@ pub(crate) async fn run<S: Session>(
     ends.store(true, Ordering::Relaxed);
     let usage = Usage::now(servers).since(before);
     let mut latency_us = Histogram::<u64>::new_with_max(LATENCY_MAX_US, 3)?;
-    while let Some(ended) = loops.join_next().await {
+    let unanswered = |_| "a request was never answered";
+    while let Some(ended) =
+        timeout(LAST_ANSWER_TIMEOUT, loops.join_next()).await.map_err(unanswered)?
+    {
         for latency in ended?? {
             latency_us.saturating_record(u64::from(latency));
         }

@@ -135,7 +135,7 @@ impl Ours {
         let cluster = self.cluster.identity();
         let client = tls::session_id(&cluster, new_id());
         let hello = Hello::new(&cluster, hello::Caller::Client { client }).speaking(INTRODUCED);
-        let mut caller = Caller { stream, client, last: 0 };
+        let mut caller = Caller { stream, leader: NodeId(leader as u16), client, last: 0 };
         caller.send(frame::framed(&hello)).await?;
         match frame::open(&caller.frame().await?)? {
             Greeting::Welcome { .. } => (),
@@ -155,6 +155,7 @@ impl Ours {
 /// A session with one request at a time.
 pub(crate) struct Caller {
     stream: BufReader<Box<dyn Stream>>,
+    leader: NodeId,
     client: ClientId,
     last: u64,
 }
@@ -170,6 +171,16 @@ impl Caller {
         self.stream.read_exact(&mut frame).await?;
         Ok(frame)
     }
+
+    /// Receives a message. Fails if the node stops leading, because it may then never answer.
+    async fn receive(&mut self) -> Outcome<FromNode> {
+        match frame::open(&self.frame().await?)? {
+            FromNode::Leader(leader) if leader != Some(self.leader) => {
+                Err("the leader has stepped down".into())
+            }
+            message => Ok(message),
+        }
+    }
 }
 
 impl Session for Caller {
@@ -180,7 +191,7 @@ impl Session for Caller {
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
         self.send(frame::framed(&ToNode::Request(request))).await?;
         loop {
-            match frame::open(&self.frame().await?)? {
+            match self.receive().await? {
                 FromNode::Reply { outcome, .. } => {
                     // The reply is empty, unless the service has rejected the write.
                     let is_stored = matches!(&outcome, Applied(reply) if reply.is_empty());
@@ -199,7 +210,7 @@ impl Reader for Caller {
         let query = ToNode::Query { id: self.last, body: keys::get(key) };
         self.send(frame::framed(&query)).await?;
         loop {
-            if let FromNode::Answer { result, .. } = frame::open(&self.frame().await?)? {
+            if let FromNode::Answer { result, .. } = self.receive().await? {
                 return keys::decode_value(&result.map_err(|why| format!("{why:?}"))?);
             }
         }

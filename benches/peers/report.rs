@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::Outcome;
 use super::load::{Case, Plan};
-use super::servers::memory_mb;
+use super::servers::{memory_mb, retry};
 use super::system::System;
 
 /// One measurement.
@@ -34,7 +34,9 @@ impl Row {
     pub(crate) async fn measure(system: &System, case: Case, plan: Plan) -> Outcome<Row> {
         // Unsynced data of the previous system would slow down the syncs of this one.
         rustix::fs::sync();
-        let measured = system.measure(case, plan).await?;
+        // An election must not end a run of an hour, but the reader must learn of it.
+        let report = |error: &_| println!("a round of {} failed: {error}", system.name());
+        let measured = retry(async || system.measure(case, plan).await.inspect_err(report)).await?;
         let (latency, usage) = (&measured.latency_us, measured.usage);
         let writes = latency.len().max(1) as f64;
         let quantile = |at| latency.value_at_quantile(at) as f64 / 1e3;
