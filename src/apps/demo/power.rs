@@ -188,8 +188,8 @@ impl PowerDemo<'_> {
         };
         writeln!(
             harness.out,
-            "  `indelible inspect --held` finds {} of the {total} acknowledged messages on no \
-             disk.\n  For example, \"{example}\" (slot, client and text) is gone.",
+            "  {} of the {total} acknowledged messages are gone: `inspect --held` finds them on no \
+             disk.\n  One of them is \"{example}\" (slot, client and text).",
             lost.len()
         )?;
         if self.options.keep {
@@ -209,7 +209,13 @@ impl PowerDemo<'_> {
         let store = cluster.store(node);
         let args = ["inspect".as_ref(), store.as_os_str(), "--held".as_ref()];
         let output = program::run(&self.options.program, cluster.folder(), args)?;
-        Ok(output.success("inspect")?.lines().map(str::to_owned).collect())
+        if !output.ok {
+            return Err(refuted(format!(
+                "the store of node {} is unreadable after the power failure: {}",
+                node.0, output.err
+            )));
+        }
+        Ok(output.out.lines().map(str::to_owned).collect())
     }
 }
 

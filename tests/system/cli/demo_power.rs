@@ -48,11 +48,12 @@ fn story(flags: &str, log: &str) -> Result<(), Failed> {
     let counts = |step: &str, word: &str| -> Vec<Vec<usize>> {
         step.lines().filter(|line| line.contains(word)).map(numbers).collect()
     };
-    for (step, victims, messages) in [(majority, 3, 100), (all, 5, 200)] {
+    // Each acknowledged message is on three disks, of which at least one loses power in step 1.
+    for (step, victims, copies) in [(majority, 3, 100), (all, 5, 3 * 200)] {
         let (losses, recoveries) = (counts(step, " lost "), counts(step, " recovered "));
         assert_eq!((losses.len(), recoveries.len()), (victims, victims), "{out}");
         assert!(losses.iter().any(|loss| loss.get(1).is_some_and(|bytes| *bytes > 0)), "{out}");
-        assert!(recoveries.iter().any(|recovery| recovery[1] >= messages), "{out}");
+        assert!(recoveries.iter().map(|recovery| recovery[1]).sum::<usize>() >= copies, "{out}");
         assert!(step.contains("  Writes resumed "), "{out}");
     }
     assert!(audit.contains("  proved: 5 stores of 5 members\n"), "{out}");
@@ -80,7 +81,7 @@ fn under_filter(folder: &Path, mode: &str) -> Result<Command, Failed> {
 fn without_fsync() -> Result<(), Failed> {
     let folder = data()?;
     let output = under_filter(folder.path(), "skip-fsync")?.run()?;
-    let output = output.fails(FAILED, "the demo failed")?;
+    let output = output.fails(FAILED, "is unreadable after the power failure")?;
     assert!(output.out.contains("The power fails") && !output.out.contains("Summary"));
     Ok(())
 }
