@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
+use super::demonstrations::shows_power_demo;
 use super::demos::numbers;
 use crate::support::need::{self, Need};
 use crate::support::processes::{Process, survivors};
@@ -44,6 +45,7 @@ fn story(flags: &str, log: &str) -> Result<(), Failed> {
         return Err(format!("unexpected paragraphs:\n{out}").into());
     };
     assert!(introduction.contains(log), "{out}");
+    assert!(shows_power_demo(&out), "the manual shows different output:\n{out}");
 
     let counts = |step: &str, word: &str| -> Vec<Vec<usize>> {
         step.lines().filter(|line| line.contains(word)).map(numbers).collect()

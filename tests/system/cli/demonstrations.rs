@@ -18,8 +18,7 @@ use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::support::need::Need;
-use crate::support::{Child, PROGRAM, Run, command, data, entries, test_if, until};
+use crate::support::{Child, PROGRAM, Run, command, data, entries, test, until};
 
 const PAGE: &str = include_str!("../../../docs/demonstrations.md");
 const CHAT_PAGE: &str = include_str!("../../../docs/chat.md");
@@ -29,6 +28,10 @@ const END: &str = "kill $(jobs -p); wait";
 
 /// The line that the page tells the reader to wait for after starting `indelible local`.
 const READY: &str = "Ctrl-C stops ...";
+
+/// The command that `demo_power` runs instead. On a busy machine, a whole demo can take longer than
+/// the timeout of one command.
+const POWER_DEMO: &str = "indelible demo power";
 
 /// The line that the shell prints after each command.
 const DONE: &str = "<done>\n";
@@ -41,14 +44,16 @@ pub(crate) fn tests() -> Vec<Trial> {
     let introduction = sections.next().unwrap_or_default();
     let section = |text: &'static str| {
         let name = text.lines().next().unwrap_or_default().to_lowercase().replace(' ', "_");
-        let needs: &[Need] =
-            if text.contains("$ indelible demo power") { &[Need::SeccompListener] } else { &[] };
-        test_if(&format!("cli::demonstrations::{name}"), needs, async move || {
-            run(introduction, text).await
-        })
+        test(&format!("cli::demonstrations::{name}"), async move || run(introduction, text).await)
     };
     let chat = CHAT_PAGE.trim_start_matches("# ").split("\n## ").take(1);
+    let sections = sections.filter(|text| !text.contains(&format!("$ {POWER_DEMO}\n")));
     sections.chain(chat).map(section).collect()
+}
+
+/// Returns whether this output of `demo power` has the lines that the page shows.
+pub(super) fn shows_power_demo(printed: &str) -> bool {
+    steps(PAGE).iter().any(|(line, expected)| *line == POWER_DEMO && shows(printed, expected))
 }
 
 fn steps(text: &'static str) -> Vec<Step> {
