@@ -188,8 +188,8 @@ impl PowerDemo<'_> {
         };
         writeln!(
             harness.out,
-            "  {} of the {total} acknowledged messages are gone: `inspect --held` finds them on no \
-             disk.\n  One of them is \"{example}\" (slot, client and text).",
+            "  {} of the {total} acknowledged messages are gone: they are on no disk.\n  One of \
+             them is \"{example}\" (slot, client and text).",
             lost.len()
         )?;
         if self.options.keep {
