@@ -93,7 +93,7 @@ fn restore_and_start(folder: &Path) -> Result<Child, Failed> {
     let (_, rest) = advice.split_once("Add --first-slot ").ok_or("no suggestion")?;
     let slot: String = rest.chars().take_while(char::is_ascii_digit).collect();
     member(&format!("restore last.backup --first-slot {slot}")).run()?.success()?;
-    Ok(member("node").stderr(Stdio::null()).start()?)
+    member("node").stderr(Stdio::null()).start()
 }
 
 /// One member lags far behind, and the others are killed under load. Fails if a majority of the
