@@ -29,7 +29,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         }
         Ok(Some(Measurement { avg: 0, variance: 0 }))
     });
-    vec![native, gateway::trial()]
+    [native].into_iter().chain(gateway::trials()).collect()
 }
 
 /// Prints the throughput, the step-downs and the lost locks at each multiple of the capacity.

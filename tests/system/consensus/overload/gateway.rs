@@ -34,12 +34,14 @@ struct Load {
 
 const SHORT_WRITES: Option<&str> = Some("--clients=200 --depth=64 --size=256");
 
-const LOADS: [Load; 4] = [
+const ONE_NODE: &[Load] = &[
     Load { nodes: 1, writers: Some("--clients=64 --depth=2 --size=50000"), readers: 0 },
     Load { nodes: 1, writers: SHORT_WRITES, readers: 0 },
     Load { nodes: 1, writers: None, readers: 200 },
-    Load { nodes: 3, writers: SHORT_WRITES, readers: 200 },
 ];
+
+/// Fills all budgets at once, which delays the leader's heartbeats the most.
+const THREE_NODES: &[Load] = &[Load { nodes: 3, writers: SHORT_WRITES, readers: 200 }];
 
 /// The settings that differ between the benchmark and its test.
 struct Size {
@@ -52,19 +54,23 @@ struct Size {
     ttl: Duration,
 }
 
-pub(super) fn trial() -> Trial {
-    Trial::bench("consensus::overload::lock_holders_behind_a_gateway", |is_test| {
+pub(super) fn trials() -> [Trial; 2] {
+    [trial("gateway_of_one_node", ONE_NODE), trial("gateway_of_three_nodes", THREE_NODES)]
+}
+
+fn trial(name: &str, loads: &'static [Load]) -> Trial {
+    Trial::bench(format!("consensus::overload::{name}"), move |is_test| {
         if is_test {
             // The time to live outlasts any wait, so no lock may be lost, even on a slow machine.
             let size =
                 Size { millicores: 1000, seconds: 1, holders: 4, watchers: 1, ttl: 2 * TIMEOUT };
-            let load = Load { nodes: 1, writers: Some("--clients=1"), readers: 1 };
+            let load = Load { nodes: loads[0].nodes, writers: Some("--clients=1"), readers: 1 };
             assert_eq!(block_on(measure(&size, &load))?, 0, "lost locks");
             return Ok(None);
         }
         let ttl = 3 * RENEWAL_INTERVAL;
         let size = Size { millicores: 200, seconds: 20, holders: 400, watchers: 20, ttl };
-        for load in &LOADS {
+        for load in loads {
             block_on(measure(&size, load))?;
         }
         Ok(Some(Measurement { avg: 0, variance: 0 }))
@@ -189,7 +195,12 @@ impl Run<'_> {
             let hold = format!("{lock}/holds/{round}");
             // The hold must not expire before a slow stream has reported it.
             let request = format!("PUT {hold}?ttl_ms={}", (2 * TIMEOUT).as_millis());
-            let grant = self.http.call(&request).await?.ok();
+            let response = self.http.call(&request).await?;
+            // A request that has timed out under the load is over when it is repeated.
+            if response.status == 410 {
+                continue;
+            }
+            let grant = response.ok();
             let granted_at = Instant::now();
             loop {
                 match stream.next().await? {
