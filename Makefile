@@ -217,7 +217,7 @@ MEASURE_kv = $(SYSTEM_BENCH) api::kv::rates::
 MEASURE_memory = $(SYSTEM_BENCH) services::all::memory::
 # Throughput and lost locks when nodes with a CPU limit get up to ten times their capacity.
 MEASURE_overload = $(SYSTEM_BENCH) consensus::overload::
-# Comparison with Debian 13's etcd-server, zookeeper and nats-server (1 hour), or PART="tls disks".
+# Comparison with Debian's etcd-server 3.5, libzookeeper-java and nats-server (1 hour), or PART=tls.
 MEASURE_peers = $(BENCH) --bench peers -- $(PART)
 # Writes ten times --max-bytes to three nodes while killing nodes: RETAINED_MB=200.
 MEASURE_retention = export INDELIBLE_RETAINED_MB=$(or $(RETAINED_MB),50); \
