@@ -16,6 +16,12 @@ use crate::support::{PROGRAM, Run, command, data, indelible, test_if, until};
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
 
+/// The first line that the README shows of `demo power`.
+const POWER_DEMO_START: &str = "Step 2: cut the power";
+
+/// The test case that the README shows. To save time, the checkout has no other cases.
+const CASE: &str = "tests/cases/bomb_1_of_5";
+
 pub(super) fn tests() -> Vec<Trial> {
     // The documented ports are fixed, so the test needs its own network.
     let needs =
@@ -72,7 +78,9 @@ struct Checkout(TempDir);
 impl Checkout {
     fn new() -> Result<Checkout, Failed> {
         let folder = data()?;
-        for name in ["Makefile", "Cargo.toml", "COMMAND"] {
+        fs::create_dir_all(folder.path().join("tests/cases"))?;
+        let (script, solution) = (format!("{CASE}.test"), format!("{CASE}.sol"));
+        for name in ["Makefile", "Cargo.toml", "COMMAND", &script, &solution] {
             fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(name), folder.path().join(name))?;
         }
         fs::create_dir_all(folder.path().join("target/release"))?;
@@ -96,7 +104,7 @@ fn rest_of_line<'o>(output: &'o str, text: &str) -> Result<&'o str, Failed> {
 }
 
 /// Fails if a documented or suggested command fails, or does not print a documented line. Only the
-/// process ID is replaced, and only `make test` is skipped.
+/// process ID is replaced, and only `make test` and `cargo bench` are skipped.
 async fn journey() -> Result<(), Failed> {
     let checkout = Checkout::new()?;
     assert!(README.contains("```sh\nmake run "));
@@ -167,6 +175,14 @@ fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {
         let (script, shown) = match text.split_once("END\n") {
             Some((input, shown)) => (format!("{line}\n{input}END"), shown),
             None => (line.to_owned(), text),
+        };
+        let shown = match line {
+            // It needs its own build, and runs for minutes.
+            "cargo bench" => continue,
+            "make demo" if !Need::SeccompListener.is_met() => {
+                shown.split_once(POWER_DEMO_START).ok_or("the README lacks `demo power`")?.0
+            }
+            _ => shown,
         };
         let output = checkout.shell(&script).run()?.success()?;
         // The indented lines of the demo depend on timing.

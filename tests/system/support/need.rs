@@ -69,7 +69,7 @@ pub(crate) enum Need {
 }
 
 impl Need {
-    pub(super) fn is_met(self) -> bool {
+    pub(crate) fn is_met(self) -> bool {
         static BROWSER_STARTS: LazyLock<bool> =
             LazyLock::new(|| page("data:text/html,here").is_ok_and(|page| page.contains("here")));
         let succeeds = |command: &mut Command| {
