@@ -78,7 +78,7 @@ pub(super) async fn five(operator: &mut Operator) -> Result<(), Failed> {
     operator.enable("five")?;
     run(operator, &format!("names='a b c d e'{MACHINES}\n{APPLY}"))?;
     assert_eq!(shares(operator, 5).await?, [1; 5]);
-    let pending = rollout_advice(operator, "kubectl delete pod -l app=indelible").await?;
+    let pending = rollout_advice(operator, "waiting for indelible-0").await?;
     assert!(!pending.contains("kubectl describe pod"), "{pending}");
     for (away, expected) in [("e", &[1, 1, 1, 2][..]), ("d", &[1, 2, 2]), ("c", &[2, 2])] {
         run(operator, &format!("kubectl taint node {away} {DRAINED}"))?;
