@@ -6,7 +6,7 @@
 //! Further threads write large batches of replies, persist snapshots, and write the log file and
 //! the trace (`output`).
 //!
-//! The threads share one bounded job queue, a queue to each peer and client, and the node's
+//! The threads share two bounded job queues, a queue to each peer and client, and the node's
 //! progress: the applied slot, the leader, and a liveness counter. That counter lets clients leave
 //! a node whose disk hangs.
 //!
@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `connection` | accepts and authenticates connections, and serves clients |
 //! | [`transport`] | TCP between nodes: handshake, frames, addresses |
-//! | `event_loop` | the thread `node`, its job queue, and the snapshot writer |
+//! | `event_loop` | the thread `node`, its job queues, and the snapshot writer |
 //! | `membership` | reconfiguration, leadership transfer, joining, replacement of a store |
 //! | `output` | the executed log, the trace, and log lines about the node's state |
 //! | `stats` | the statistics that a [`Meter`] publishes |

@@ -1,4 +1,4 @@
-//! Chooses the budget of the job queue that each message of a client waits for.
+//! Chooses the budget of the clients' job queue that each message of a client waits for.
 //!
 //! A connection waits with one message at a time, and a budget serves its waiters in turn. With a
 //! single budget, a gateway would get one job in per round of all writers, although it renews

@@ -134,7 +134,7 @@ mod tests {
         let ((jobs, _, mut inbox), (publish, applied)) = (queue(false), watch::channel(Slot(1)));
         let published = applied.clone();
         tokio::spawn(async move {
-            while let Some(waiting) = inbox.recv().await {
+            while let Some(waiting) = inbox.clients.recv().await {
                 let Job::Page(first, _, answer) = waiting.job else { panic!("not for a page") };
                 let next = published.borrow().next();
                 let entry = |slot| Entry { slot: Slot(slot), body: Bytes::new() };

@@ -111,7 +111,7 @@ mod tests {
             let sending = timeout(Duration::from_millis(1), subscription.send_page());
             sending.await.expect_err("the node has not answered");
         }
-        let Job::Page(Slot(0), _, answer) = inbox.recv().await.expect("asked").job else {
+        let Job::Page(Slot(0), _, answer) = inbox.clients.recv().await.expect("asked").job else {
             panic!("not a request for the first page")
         };
         answer.send(Some(Ok((END, Vec::new())))).expect("the fetch still waits");

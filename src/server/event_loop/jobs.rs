@@ -1,9 +1,9 @@
-//! The event loop's job queue, and its backpressure.
+//! The event loop's job queues, and their backpressure.
 //!
-//! All jobs share one FIFO queue. Clients and peers have separate byte budgets, so that many
-//! clients cannot block the peers. While a budget is used up, the server stops reading the sockets
-//! that use it, which slows down the senders. Small reads and lease messages of clients have
-//! further budgets; see `connection::budgets`.
+//! Clients and peers have separate FIFO queues and byte budgets, so that many clients cannot block
+//! the peers. While a budget is used up, the server stops reading the sockets that use it, which
+//! slows down the senders. Small reads and lease messages of clients have further budgets in the
+//! clients' queue; see `connection::budgets`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use crate::server::erased::ServerNode;
 use crate::server::transport::incoming::Sink;
 use crate::wire::client::{Alert, NoChange, Order};
 
-/// The size of the clients' common budget in bytes. Heartbeats and lease renewals queue behind
-/// these jobs, so even a node with little CPU time must handle them within an election timeout.
-/// A larger job takes the whole budget.
+/// The size of the clients' common budget in bytes. Heartbeats and lease renewals wait for these
+/// jobs, so even a node with little CPU time must handle them within an election timeout. A larger
+/// job takes the whole budget.
 const CLIENTS_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum size of waiting peer messages in bytes.
@@ -115,7 +115,7 @@ pub(crate) struct QueuedJob {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A sender into the job queue. Clones share its budget.
+/// A sender into a job queue. Clones share its budget.
 #[derive(Clone, Debug)]
 pub(crate) struct JobQueue {
     queue: mpsc::UnboundedSender<QueuedJob>,
@@ -124,13 +124,24 @@ pub(crate) struct JobQueue {
     is_timed: bool,
 }
 
-/// Creates the queue. Returns the sender for clients, the sender for peers, and the receiver. A
+/// The receiving ends of the job queues.
+#[derive(Debug)]
+pub(crate) struct JobReceivers {
+    /// The jobs of clients, and of this node's other threads.
+    pub(crate) clients: mpsc::UnboundedReceiver<QueuedJob>,
+    pub(crate) peers: mpsc::UnboundedReceiver<QueuedJob>,
+}
+
+/// Creates the queues. Returns the sender for clients, the sender for peers, and the receivers. A
 /// timed queue records when each job arrives.
-pub(crate) fn queue(is_timed: bool) -> (JobQueue, JobQueue, mpsc::UnboundedReceiver<QueuedJob>) {
-    let (queue, inbox) = mpsc::unbounded_channel();
-    let clients = JobQueue::new(queue, CLIENTS_BYTES_MAX, is_timed);
-    let peers = clients.with_own_budget(PEERS_BYTES_MAX);
-    (clients, peers, inbox)
+pub(crate) fn queue(is_timed: bool) -> (JobQueue, JobQueue, JobReceivers) {
+    let (client_sender, clients) = mpsc::unbounded_channel();
+    let (peer_sender, peers) = mpsc::unbounded_channel();
+    (
+        JobQueue::new(client_sender, CLIENTS_BYTES_MAX, is_timed),
+        JobQueue::new(peer_sender, PEERS_BYTES_MAX, is_timed),
+        JobReceivers { clients, peers },
+    )
 }
 
 impl JobQueue {
@@ -222,7 +233,7 @@ mod tests {
         }
         assert_eq!(queued, 8);
         assert_eq!(now(peers.take(Event::Reset(NodeId(1)), 0)).await, Some(true));
-        drop(inbox.recv().await);
+        drop(inbox.clients.recv().await);
         assert!(
             is_queued(now(clients.push(Job::Input(Event::Heal.into()), 64 << 10)).await),
             "room again"
@@ -237,7 +248,7 @@ mod tests {
         let mut large = std::pin::pin!(clients.push(Job::Committed, 2 * CLIENTS_BYTES_MAX));
         assert_eq!(now(&mut large).await, None);
         assert_eq!(now(clients.push(Job::Committed, 0)).await, None);
-        drop(inbox.recv().await);
+        drop(inbox.clients.recv().await);
         assert_eq!(now(large).await, Some(Some(())));
     }
 

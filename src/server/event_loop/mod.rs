@@ -8,7 +8,7 @@
 //! a stall, the node's timeouts therefore fire before it sees new messages: a leader whose disk
 //! hung steps down as soon as it runs again.
 //!
-//! `jobs` is the input queue, and `inbox` waits for it and reads the sockets of the peers.
+//! `jobs` has the input queues, and `inbox` waits for them and reads the sockets of the peers.
 //! `batching` groups client requests into commits. `peer_network` sends messages over the
 //! connections in `peers`. `progress` publishes the node's state to client tasks, and
 //! `snapshot_writer` persists snapshots. `fault_injection` executes the orders of `--allow-faults`,
@@ -58,8 +58,8 @@ use crate::wire::cluster_id::ClusterId;
 use crate::wire::protocol;
 use batching::Batcher;
 use empty_slots::EmptySlots;
-use inbox::{Inbox, TURN_JOBS_MAX};
-use jobs::{Job, PageFilter, QueuedJob};
+use inbox::Inbox;
+use jobs::{Job, JobReceivers, PageFilter, QueuedJob};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
 use progress::Publisher;
@@ -156,7 +156,7 @@ pub(super) struct LoopParts {
     /// This field is dropped before `node`, as in [`EventLoop`].
     pub(super) snapshot_writer: SnapshotWriter,
     pub(super) node: ServerNode,
-    pub(super) inbox: mpsc::UnboundedReceiver<QueuedJob>,
+    pub(super) inbox: JobReceivers,
     pub(super) peers: Arc<Peers>,
     pub(super) publisher: Publisher,
     pub(super) book: Arc<AddressBook>,
@@ -190,7 +190,7 @@ impl EventLoop {
             due_commit: None,
             phase: Phase::Peers,
             inbox,
-            turn: Vec::with_capacity(TURN_JOBS_MAX),
+            turn: Vec::new(),
             deferred: Vec::new(),
             is_stopping: false,
             finished_commits,
@@ -303,7 +303,7 @@ impl EventLoop {
             || self.watches.has_unchecked(self.node.applied());
         let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
         let waited = self.inbox.wait(turn, timeout);
-        // No jobs without a timeout mean that the queue is closed.
+        // No jobs without a timeout mean that the queues are closed.
         self.is_stopping |= waited == Some(0);
         is_waiting || waited.is_some()
     }
