@@ -27,25 +27,32 @@ const READS_IN_FLIGHT: usize = 64;
 /// The nodes, and the native clients that overload them.
 struct Load {
     nodes: u16,
+    /// The CPU limit of each node, in thousandths of a core.
+    millicores: u32,
     /// The flags of `indelible bench`, if there are writers.
     writers: Option<&'static str>,
     readers: usize,
 }
 
+const LARGE_WRITES: Option<&str> = Some("--clients=64 --depth=2 --size=50000");
+
 const SHORT_WRITES: Option<&str> = Some("--clients=200 --depth=64 --size=256");
 
 const ONE_NODE: &[Load] = &[
-    Load { nodes: 1, writers: Some("--clients=64 --depth=2 --size=50000"), readers: 0 },
-    Load { nodes: 1, writers: SHORT_WRITES, readers: 0 },
-    Load { nodes: 1, writers: None, readers: 200 },
+    Load { nodes: 1, millicores: 200, writers: LARGE_WRITES, readers: 0 },
+    Load { nodes: 1, millicores: 200, writers: SHORT_WRITES, readers: 0 },
+    Load { nodes: 1, millicores: 200, writers: None, readers: 200 },
 ];
 
-/// Fills all budgets at once, which delays the leader's heartbeats the most.
-const THREE_NODES: &[Load] = &[Load { nodes: 3, writers: SHORT_WRITES, readers: 200 }];
+/// Fills all budgets at once, which delays the leader's heartbeats the most. A delay that rarely
+/// deposes the leader at 200m does so in most runs at 130m.
+const THREE_NODES: &[Load] = &[
+    Load { nodes: 3, millicores: 200, writers: SHORT_WRITES, readers: 200 },
+    Load { nodes: 3, millicores: 130, writers: SHORT_WRITES, readers: 200 },
+];
 
 /// The settings that differ between the benchmark and its test.
 struct Size {
-    millicores: u32,
     seconds: u32,
     /// The number of HTTP clients that each keep one lock.
     holders: u32,
@@ -62,14 +69,14 @@ fn trial(name: &str, loads: &'static [Load]) -> Trial {
     Trial::bench(format!("consensus::overload::{name}"), move |is_test| {
         if is_test {
             // The time to live outlasts any wait, so no lock may be lost, even on a slow machine.
-            let size =
-                Size { millicores: 1000, seconds: 1, holders: 4, watchers: 1, ttl: 2 * TIMEOUT };
-            let load = Load { nodes: loads[0].nodes, writers: Some("--clients=1"), readers: 1 };
+            let size = Size { seconds: 1, holders: 4, watchers: 1, ttl: 2 * TIMEOUT };
+            let load =
+                Load { millicores: 1000, writers: Some("--clients=1"), readers: 1, ..loads[0] };
             assert_eq!(block_on(measure(&size, &load))?, 0, "lost locks");
             return Ok(None);
         }
         let ttl = 3 * RENEWAL_INTERVAL;
-        let size = Size { millicores: 200, seconds: 20, holders: 400, watchers: 20, ttl };
+        let size = Size { seconds: 20, holders: 400, watchers: 20, ttl };
         for load in loads {
             block_on(measure(&size, load))?;
         }
@@ -90,7 +97,7 @@ async fn measure(size: &Size, load: &Load) -> Result<usize, Failed> {
     }
 
     let process_ids = (0..load.nodes).filter_map(|node| cluster.process_id(NodeId(node)));
-    let _limit = CpuLimit::start(process_ids, size.millicores);
+    let _limit = CpuLimit::start(process_ids, load.millicores);
     let began = Instant::now();
     let end = began + Duration::from_secs(size.seconds.into());
     let run = Run { size, http, began, end, renewal: Cell::default(), event: Cell::default() };
@@ -106,7 +113,7 @@ async fn measure(size: &Size, load: &Load) -> Result<usize, Failed> {
         "nodes: {} at {}m; writers: {}; readers: {}\n  {writes:.0} writes/s, {} reads/s, {} \
          step-downs, {lost} of {} locks lost, slowest renewal {:.1?}, slowest watcher {:.1?}",
         load.nodes,
-        size.millicores,
+        load.millicores,
         load.writers.unwrap_or("0"),
         load.readers,
         reads / size.seconds,
