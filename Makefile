@@ -143,7 +143,7 @@ target/node/package.json: tests/lint/package.json
 
 ## Runs the checks that need neither the release build nor real processes.
 quick: lint
-	$(TEST) --lib --test tidy --test golden --test released_paths
+	$(TEST) --lib --test tidy --test golden
 
 ## Runs all lints, the tests and the cases, and builds the benchmarks.
 check: lint lint-scripts test cases

@@ -34,8 +34,7 @@ fn imports_go_downwards() {
     breaks("layers", "services/lock/machine/mod.rs", "use crate::node::Node;");
     breaks("layers", "services/lock/machine/mod.rs", "use super::client::LockClient;");
     breaks("layers", "node/mod.rs", "use crate::wal::Store;");
-    breaks("layers", "node/mod.rs", "use crate::compat::rsm::Turn;");
-    keeps("layers", "rsm/mod.rs", "pub use crate::compat::rsm::*;");
+    breaks("layers", "node/mod.rs", "use crate::internals::Replica;");
     keeps("layers", "storage/wal/store.rs", "use crate::storage::disk;");
     keeps("layers", "services/lock/client/mod.rs", "use crate::{client, services::lock::Ask};");
     breaks("layers", "client/session.rs", "use crate::sim::Weather;");

@@ -171,10 +171,10 @@ fn is_below(module: &str, parents: &[&str]) -> bool {
     parents.iter().filter_map(rest).any(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Allows only imports from lower layers. `lib.rs`, `main.rs` and `compat.rs` may import anything.
+/// Allows only imports from lower layers. `lib.rs`, `main.rs` and `internals.rs` may import anything.
 fn layers(file: &File) -> Vec<Violation> {
     let home = file.module();
-    if home.is_empty() || home == ["compat"] || home == ["test_counts"] {
+    if home.is_empty() || home == ["internals"] || home == ["test_counts"] {
         return Vec::new();
     }
     if layer(home[0]).is_none() {
@@ -186,21 +186,17 @@ fn layers(file: &File) -> Vec<Violation> {
     let upward = paths(&home, &file.tokens).into_iter().filter_map(|path| {
         let target: Vec<&str> = path.segments.iter().map(String::as_str).collect();
         let why = || format!("`{}` may not import `crate::{}`", home.join("::"), target.join("::"));
-        (!may_import(file, &target, path.line)).then(|| wrong(path.line, why()))
+        (!may_import(file, &target)).then(|| wrong(path.line, why()))
     });
     upward.chain(tricks).collect()
 }
 
-fn may_import(file: &File, target: &[&str], line: usize) -> bool {
+fn may_import(file: &File, target: &[&str]) -> bool {
     let home = file.module();
     let layer_at = |path: &[&str], depth: usize| layer(&path.get(..depth)?.join("/"));
     match target {
         [] => false,
         ["test_counts", ..] => true,
-        // Earlier names are exported, and never used.
-        ["compat", ..] => file.source.lines().nth(line - 1).is_some_and(|line| {
-            line.starts_with("pub use crate::compat::") && line.ends_with("::*;")
-        }),
         [top, ..] if *top != home[0] => layer(top).is_some_and(|below| {
             Some(below) < layer(home[0]) && (below <= MACHINE_LAYER || !file.is_state_machine())
         }),

@@ -37,7 +37,7 @@ const RETIRED: [(&str, &str); 24] = [
 ];
 
 /// The places that must name released items.
-const EXEMPT: [&str; 3] = ["src/compat.rs", "tests/released", "tests/released_paths.rs"];
+const EXEMPT: [&str; 1] = ["tests/released"];
 
 /// Like [`RETIRED`], for the texts that people read.
 const RETIRED_IN_TEXTS: [(&str, &str); 15] = [

@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::for_own_service;
-use crate::releases::programs::kv_0_3 as released;
+use crate::releases::programs::kv_example as released;
 use crate::support::{Child, TIMEOUT, TestCluster, certificates, command, scale, test, until};
 
 #[path = "../../../examples/kv.rs"]
@@ -82,7 +82,7 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     Ok(server::run(&cluster, options, storage, Kv::default(), std::future::pending()).await?)
 }
 
-/// Fails if the example's replies or snapshots differ from those of release 0.3.0, if it cannot
+/// Fails if the example's replies or snapshots differ from those of the previous release, if it cannot
 /// read them, or if a later command changes a frozen view.
 fn released_snapshots() -> Result<(), Failed> {
     let (mut old, mut new) = (released::Kv::default(), Kv::default());

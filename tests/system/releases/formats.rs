@@ -16,7 +16,7 @@ use indelible::cluster::Cluster;
 use indelible::{Client, NodeId, Storage, server};
 use libtest_mimic::{Failed, Trial};
 
-use super::programs::kv_0_4;
+use super::programs::kv_example;
 use crate::support::need::Need;
 use crate::support::released::unpack_archive;
 use crate::support::{Run, TIMEOUT, TestCluster, options, test_if, until};
@@ -97,14 +97,14 @@ async fn large_backup() -> Result<(), Failed> {
     let storage = Storage::open_or_format(&cluster.store(NODE), cluster.cluster(), NODE)?;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let stopped = async { stopped.await.unwrap_or_default() };
-    let node = server::run_member(cluster.cluster(), storage, kv_0_4::Kv::default(), stopped);
+    let node = server::run_member(cluster.cluster(), storage, kv_example::Kv::default(), stopped);
     let reads = async {
         let _stops_the_node = stop;
         let client = Client::connect(cluster.cluster());
         for number in 1..=270 {
             let key = number.to_string();
             let expected = "0".repeat(128_000 - key.len()) + &key;
-            assert!(kv_0_4::read(&client, &key).await? == expected, "key {key} differs");
+            assert!(kv_example::read(&client, &key).await? == expected, "key {key} differs");
         }
         Ok::<_, Failed>(())
     };

@@ -1,7 +1,7 @@
 //! Tests with short traces: a valid one, and others with one violation each.
 
 use super::*;
-use crate::node::trace::LineEncoder;
+use crate::node::trace::{Line, LineEncoder};
 use crate::paxos::testing::{ballot, command};
 use crate::paxos::{
     Accept, Accepted, AcceptorState, Config, Envelope, Heartbeat, Incarnation, Message, NodeId,
