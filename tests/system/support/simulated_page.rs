@@ -17,7 +17,9 @@ type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct SimulatedPage {
+    /// The user's name, which is also the browser's secret.
     name: String,
+    has_claimed_name: bool,
     session: u128,
     rng: Rng,
     said: u64,
@@ -26,7 +28,7 @@ pub(crate) struct SimulatedPage {
     /// The lines without an answer, by their numbers.
     outbox: VecDeque<u64>,
     is_used: bool,
-    next: Option<u64>,
+    next: u64,
     /// The number of connections so far.
     pub(crate) connections: u64,
     /// The lines that the page shows: slot, name and text.
@@ -36,9 +38,11 @@ pub(crate) struct SimulatedPage {
 impl SimulatedPage {
     pub(crate) fn new(name: String, mut rng: Rng) -> SimulatedPage {
         let (session, shown) = (rng.u128(..), Vec::new());
-        let (outbox, is_used, next) = (VecDeque::new(), false, None);
+        // A page without a position would get only the newest lines.
+        let (outbox, is_used, next) = (VecDeque::new(), false, 0);
         SimulatedPage {
             name,
+            has_claimed_name: false,
             session,
             rng,
             said: 0,
@@ -54,7 +58,9 @@ impl SimulatedPage {
     /// Waits until the gateway reports to a page from another log that the room has begun anew.
     pub(crate) async fn is_of_another_room(gateway: u16) -> Option<()> {
         let (mut socket, _) = connect_async(address(gateway)).await.ok()?;
-        let hello = json!({ "page": 1, "session": "7", "after": 3, "next": 1 << 20, "name": "" });
+        let hello = json!({
+            "page": 1, "session": "7", "after": 3, "next": 1 << 20, "name": "", "secret": "7",
+        });
         send(&mut socket, &json!({ "hello": hello })).await?;
         while timeout(SILENCE_TIMEOUT, socket.next()).await.ok()??.ok()?
             != Message::text("\"anew\"")
@@ -91,8 +97,12 @@ impl SimulatedPage {
         let after = self.is_used.then_some(first - 1 - self.earlier);
         let hello = json!({
             "page": 1, "session": session, "after": after, "next": self.next, "name": self.name,
+            "secret": self.name,
         });
         send(&mut socket, &json!({ "hello": hello })).await?;
+        if !self.has_claimed_name {
+            send(&mut socket, &json!({ "name": self.name })).await?;
+        }
         for number in self.outbox.clone() {
             self.say(&mut socket, number).await?;
         }
@@ -110,7 +120,7 @@ impl SimulatedPage {
                         self.on_message(&serde_json::from_str(&text).ok()?);
                     }
                 }
-                () = sleep(pause), if self.said < lines => {
+                () = sleep(pause), if self.has_claimed_name && self.said < lines => {
                     self.said += 1;
                     self.outbox.push_back(self.said);
                     self.say(&mut socket, self.said).await?;
@@ -131,23 +141,23 @@ impl SimulatedPage {
     }
 
     fn on_message(&mut self, message: &Value) {
+        self.has_claimed_name |= message["you"]["name"] == self.name;
         if let Some(taken) = message.get("taken") {
             let earlier = self.earlier;
             self.outbox.retain(|number| Some(*number - earlier) != taken[0].as_u64());
         }
-        let Some([first, next, lines]) =
+        let Some([_, next, lines]) =
             message.get("lines").and_then(Value::as_array).map(|it| &it[..])
         else {
             return;
         };
-        let from = self.next.or(first.as_u64()).unwrap_or_default();
         for line in lines.as_array().into_iter().flatten() {
             let text = |at: usize| line[at].as_str().unwrap_or_default().to_owned();
-            if let Some(slot) = line[0].as_u64().filter(|slot| *slot >= from) {
+            if let Some(slot) = line[0].as_u64().filter(|slot| *slot >= self.next) {
                 self.shown.push((slot, text(1), text(2)));
             }
         }
-        self.next = next.as_u64();
+        self.next = next.as_u64().unwrap_or(self.next);
     }
 }
 

@@ -96,8 +96,6 @@ export class Reading {
 
   /** Handles the lines in `first..next`. Neither the backlog nor those of `reader` are counted. */
   onLines(first, next, news, reader) {
-    // A gateway of an earlier release does not send the end of the backlog.
-    this.onBacklog(next);
     const [lines, isFirst] = [this.visible(news), this.end === null];
     const ofOthers = lines.filter(it => it.name !== reader);
     const unseen = this.isFollowing() ? [] : ofOthers.filter(it => it.slot >= this.backlogEnd);

@@ -87,8 +87,8 @@ pub(super) struct Visitor {
     code: Option<Secret>,
     /// The name that a trusted proxy has given.
     pub(super) login: Option<String>,
-    /// The hash that proves ownership of a name; `None` for pages of earlier releases.
-    pub(super) key: Option<Secret>,
+    /// The hash that proves ownership of a name.
+    pub(super) key: Secret,
     /// The people who have signed out of this browser.
     pub(super) earlier_users: Vec<EarlierUser>,
 }
@@ -173,8 +173,8 @@ impl Admission {
             }
         }
         let key = match &login {
-            Some(name) => Some(Secret::of("login", &name.to_lowercase())),
-            None => hello.secret.as_deref().map(|secret| Secret::of("browser", secret)),
+            Some(name) => Secret::of("login", &name.to_lowercase()),
+            None => Secret::of("browser", &hello.secret),
         };
         // A login identifies the person, whoever else has used the browser.
         let earlier_users = if login.is_some() { Vec::new() } else { hello.earlier_users.clone() };

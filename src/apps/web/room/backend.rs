@@ -12,7 +12,7 @@ use crate::client::ErrorKind;
 use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
 use crate::services::all::client::{Error, RoomClient};
-use crate::services::all::{self, Actor, Command, Member, Proof, Query, Refusal};
+use crate::services::all::{self, Actor, Command, Member, Proof, Query};
 use crate::services::chat::{History, Message};
 use crate::text::search::Terms;
 
@@ -84,16 +84,11 @@ impl Backend for RoomClient {
         Box::pin(async move {
             let name = by.name.clone();
             let outcome = match by.proof {
-                // A page without a secret may use any name that nobody has claimed.
-                Proof::None => match self.identify(by).await {
-                    Ok(_) | Err(Error::Refused(Refusal::NotClaimed)) => Ok(None),
-                    Err(why) => Err(why),
-                },
-                Proof::Secret(_) if !claims => self.identify(by).await.map(Some),
-                _ => self.claim(by).await.map(Some),
+                Proof::Secret(_) if !claims => self.identify(by).await,
+                _ => self.claim(by).await,
             };
             match outcome {
-                Ok(member) => Ok(member),
+                Ok(member) => Ok(Some(member)),
                 Err(error) => Err(name_refusal::explain(self, name, error).await),
             }
         })
@@ -101,7 +96,6 @@ impl Backend for RoomClient {
 }
 
 impl Backend for QueryClient {
-    /// Uses the page's id unchanged, so that a gateway of an earlier release can resume it.
     fn session(&self, _: &str, id: ClientId) -> (&'static str, ClientId) {
         (Service::Chat.name(), id)
     }

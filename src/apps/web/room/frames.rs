@@ -59,16 +59,15 @@ pub(super) enum FromPage {
     /// An action with an id of 32 random hexadecimal digits. Answered by `done`. Until then, the
     /// page resends the action after each `hello`, and the id makes that idempotent. Actions,
     /// `name` and `moderate` take effect in the order in which they are sent.
-    Do(String, Action),
-    /// Votes in a yes/no poll. The gateway sends no `done`.
-    Vote(u64, bool),
-    /// Opens a yes/no poll with this question and duration in seconds. The gateway sends no `done`.
-    Ask(String, u64),
+    Do(ActionId, Action),
     /// Switches to this new session. All lines of the previous session have been acknowledged.
     Session(String),
     /// The page is closing, and all its lines have been acknowledged.
     Bye,
 }
+
+/// The id that a page has chosen for an action.
+pub(super) type ActionId = String;
 
 /// A change other than a line, as in `{"do": ["5f..", {"vote": [7, 0]}]}`. Only `vote` and `ask`
 /// without choices work on clusters other than `all`.
@@ -112,7 +111,7 @@ pub(super) enum Action {
     Pin(String),
 }
 
-/// The state of the page. All fields but `page`, `session` and `name` may be absent.
+/// The state of the page. All fields but `page`, `session`, `name` and `secret` may be absent.
 #[derive(Deserialize)]
 pub(super) struct Hello {
     /// The [`VERSION`] of the page.
@@ -131,8 +130,8 @@ pub(super) struct Hello {
     /// reports whether the name still belongs to the secret.
     pub(super) name: String,
     /// The secret of the browser, 32 random hexadecimal digits, on every kind of cluster. A second
-    /// device that has the same secret has the same name. Absent in pages of earlier releases.
-    pub(super) secret: Option<String>,
+    /// device that has the same secret has the same name.
+    pub(super) secret: String,
     /// The claims that this browser has had under earlier secrets, in the log `log`.
     #[serde(default)]
     pub(super) earlier_users: Vec<EarlierUser>,
@@ -155,7 +154,6 @@ pub(super) enum ToPage {
     /// The first message to an admitted page. It is sent again when the log id changes.
     Room(Greeting),
     /// The identity of the person: after `hello`, `name` and `moderate`, and when it changes.
-    /// A page without a secret gets a refused name as `sorry` instead.
     You(You),
     /// The end of the log, to a page without lines, ahead of `lines`. Lines from there on are new.
     Backlog(u64),
@@ -189,7 +187,7 @@ pub(super) enum ToPage {
     /// The page's line with this number is refused, for this reason. The number is used up.
     Refused(u64, String),
     /// The action with this id is done, or refused for this reason.
-    Done(String, Option<String>),
+    Done(ActionId, Option<String>),
     /// The state of the nodes.
     State(State),
     /// The open polls, and the last closed ones with the newest first.
@@ -335,8 +333,6 @@ pub(super) struct OpenPoll {
     /// The index of this user's choice. Even with `answered`, it is null unless the gateway knows
     /// that the vote came from this browser.
     pub(super) choice: Option<u8>,
-    /// This user's choice as a boolean, for a yes/no poll.
-    pub(super) answer: Option<bool>,
     /// Whether this person may close the poll.
     pub(super) closable: bool,
 }
@@ -400,7 +396,8 @@ mod tests {
     fn released_messages_keep_their_form() {
         let read = |text| serde_json::from_str::<FromPage>(text).expect("a message");
         assert!(matches!(read(r#"{"say":[7,"ann","hi"]}"#), FromPage::Say(7, ..)));
-        let hello = read(r#"{"hello":{"page":1,"session":"5f","after":null,"name":""}}"#);
+        let hello =
+            read(r#"{"hello":{"page":1,"session":"5f","after":null,"name":"","secret":"a"}}"#);
         assert!(matches!(hello, FromPage::Hello(Hello { after: None, next: None, .. })));
         assert!(matches!(read(r#""bye""#), FromPage::Bye));
         let line =

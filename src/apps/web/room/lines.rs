@@ -19,6 +19,9 @@ use crate::services::all::moderation::Removal;
 
 const MESSAGES_MAX: usize = 64;
 
+/// The maximum bytes of lines that a new page gets at first: two seconds at 128 kbit/s.
+const FIRST_BYTES_MAX: usize = 32 << 10;
+
 /// The maximum number of hide or revocation events by which a tab may lag.
 const BACKLOG_MAX: usize = 1024;
 
@@ -155,18 +158,18 @@ impl LineCache {
         self.hides.subscribe()
     }
 
-    /// Streams lines and hide events to a page, from slot `shown` or else the newest `bytes_max`.
+    /// Streams lines and hide events to a page, from slot `shown` or else the newest lines.
     /// One shared queue keeps each line ahead of its hide event. Returns if an event was missed.
     pub(super) async fn send(
         &self,
-        (mut shown, bytes_max): (Option<u64>, usize),
+        mut shown: Option<u64>,
         mut hides: broadcast::Receiver<Utf8Bytes>,
         out: &Out,
     ) {
         let (mut newest, mut reported) = (self.newest.subscribe(), 0);
         loop {
             let update = newest.borrow_and_update().as_ref().and_then(|newest| {
-                newest.after(*shown.get_or_insert_with(|| newest.begin(bytes_max)))
+                newest.after(*shown.get_or_insert_with(|| newest.begin(FIRST_BYTES_MAX)))
             });
             let begins = newest.borrow().as_ref().map_or(0, |newest| newest.begins);
             if std::mem::replace(&mut reported, begins) != begins {

@@ -12,7 +12,6 @@ use super::frames::{HeldLock, Unreachable};
 use super::text::shown;
 use crate::cluster::Cluster;
 use crate::services::lock::client::{LockClient, Terms};
-use crate::services::lock::markers::is_marker;
 use crate::services::lock::{Answer, Question};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,9 +31,7 @@ pub(super) async fn watch(
         let answer = client.question(&question).await;
         let locks = answer.is_err();
         publish_unreachable.send_if_modified(|it| it.set(Unreachable { locks, ..**it }));
-        if let Ok(Answer::List { mut locks, .. }) = answer {
-            // A server of release 0.4.0 lists markers too.
-            locks.retain(|(name, ..)| !is_marker(name));
+        if let Ok(Answer::List { locks, .. }) = answer {
             let held = locks.into_iter().take(SHOWN_MAX).map(|(name, hold, waiting)| HeldLock {
                 name: shown(&name),
                 token: hold.token.0,

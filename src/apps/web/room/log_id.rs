@@ -1,8 +1,8 @@
 //! The identity of a log, by which gateways and pages notice a restored or a new cluster.
 //!
-//! A log is identified by its cluster's name and id. Pages and gateways of releases up to 0.4.0
-//! know only the stores, and so does a cluster that has not settled its id. A single store can be
-//! replaced within one log, so stores are compared with `Stores::are_foreign_to`.
+//! A log is identified by its cluster's name and id, or by its stores until the cluster has settled
+//! its id. A single store can be replaced within one log, so stores are compared with
+//! `Stores::are_foreign_to`.
 
 use crate::cluster::Cluster;
 use crate::paxos::{Incarnation, NodeId};
@@ -10,7 +10,7 @@ use crate::wire::client::NodeStatus;
 use crate::wire::cluster_id::ClusterId;
 use crate::wire::introduction::Stores;
 
-/// The prefix of the id in the list of stores. Released gateways skip an item without a dot.
+/// The prefix of the id in the list of stores.
 const ID_PREFIX: &str = "id=";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,16 +19,13 @@ pub(super) struct LogId {
     id: Option<ClusterId>,
     stores: Stores,
     members: u16,
-    /// Whether a node with a different log has answered, which makes this id obsolete. This happens
-    /// with release 0.1.0, whose handshake gives a gateway no means to refuse another cluster.
-    pub(super) is_replaced: bool,
 }
 
 impl LogId {
     /// Returns the id of a log whose nodes have not answered yet.
     pub(super) fn new(cluster: &Cluster) -> LogId {
         let (stores, members) = (Stores::default(), cluster.members());
-        LogId { cluster: cluster.identity(), id: None, stores, members, is_replaced: false }
+        LogId { cluster: cluster.identity(), id: None, stores, members }
     }
 
     /// Merges in the stores that a node reports, and the id of the cluster that the gateway keeps
@@ -44,7 +41,6 @@ impl LogId {
         let before = self.clone();
         // With an id, the handshake has shown that the node is of this log, whatever its stores.
         let is_checked = self.id.is_some();
-        self.is_replaced |= !is_checked && stores.are_foreign_to(&self.stores, members);
         // A node of a new cluster may report only its own store, which must not be merged in.
         if is_checked || !stores.are_foreign_to(&self.stores, 0) {
             self.stores.learn(stores);
@@ -96,10 +92,10 @@ mod tests {
         assert!(log.learn_stores(&stores(&[1, 1, 1]), 3));
         let first = log.text().expect("an id");
         assert!(log.learn_stores(&stores(&[1, 2, 1]), 3));
-        assert!(!log.is_replaced && !log.differs_from(&first));
+        assert!(!log.differs_from(&first));
         assert!(log.differs_from("a room 0.7,1.7,2.7") && log.differs_from("b 0.1,1.1,2.1"));
         assert!(!log.learn_stores(&stores(&[9]), 3));
-        assert!(log.learn_stores(&stores(&[9, 9]), 3) && log.is_replaced);
+        assert!(!log.learn_stores(&stores(&[9, 9]), 3));
     }
 
     /// Fails if a page starts afresh because all stores were replaced while it was closed, or if a
@@ -110,7 +106,7 @@ mod tests {
         let mut log = LogId { id: Some(ClusterId(1)), ..LogId::new(&cluster) };
         log.learn_stores(&stores(&[1]), 1);
         let first = log.text().expect("an id");
-        assert!(log.learn_stores(&stores(&[2]), 1) && !log.is_replaced);
+        assert!(log.learn_stores(&stores(&[2]), 1));
         assert!(!log.differs_from(&first) && !log.differs_from("a 0.2"));
         assert!(log.differs_from(&format!("a 0.2,id={}", ClusterId(2))));
     }

@@ -83,7 +83,7 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 const SEARCHES_MAX: usize = 2;
 
 /// The maximum number of pages of history that this gateway has in flight. A page has about 256
-/// KiB, and nodes before release 0.4.0 close a connection that has a backlog of 4 MiB.
+/// KiB.
 const READS_MAX: usize = 8;
 
 const NOT_FOUND: &str = "Page not found. If a proxy serves the chat room under a path prefix, it \
@@ -115,7 +115,7 @@ pub(crate) struct Settings {
 struct Hub {
     clusters: Clusters,
     others: Vec<String>,
-    admission: Arc<Admission>,
+    admission: Admission,
     queries: QueryClient,
     backend: Box<dyn Backend>,
     /// The shared client for the features that only an `all` cluster has.
@@ -138,7 +138,7 @@ struct Hub {
 }
 
 impl Hub {
-    fn open(mut clusters: Clusters, others: Vec<String>, admission: Arc<Admission>) -> Hub {
+    fn open(mut clusters: Clusters, others: Vec<String>, admission: Admission) -> Hub {
         let (chat, mut tasks) = (clusters.chat.clone(), JoinSet::new());
         let (queries, line_sent, lines) =
             (QueryClient::open(&chat), Arc::new(Notify::new()), LineCache::new());
@@ -245,29 +245,12 @@ pub(crate) async fn serve_with(
     limit_unsent(&listener, UNSENT_BYTES_MAX);
     let is_private = rules.secrets.borrow().join_code.is_some() || rules.user_header.is_some();
     let guard = Guard::for_gateways(&hosts, &others, is_private);
-    let admission = Arc::new(Admission::new(rules));
-    let open = || Arc::new(Hub::open(clusters.clone(), others.clone(), Arc::clone(&admission)));
-    let (publish, hub) = watch::channel(open());
-    let following = async {
-        loop {
-            let nodes = publish.borrow().nodes.clone();
-            nodes.until_log(|log| log.is_replaced).await;
-            tracing::warn!(
-                "the cluster was restored or recreated under the same name; resetting all web UI \
-                 sessions"
-            );
-            publish.send_replace(open());
-        }
-    };
+    let hub = Arc::new(Hub::open(clusters, others, Admission::new(rules)));
     let tabs = TaskTracker::new();
     let counted = tabs.clone();
     monitor.add_limit("tabs", site::TABS_MAX, move || counted.len());
     let routes = site::files(files::FILES).merge(monitor.routes());
     let routes = routes.fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND));
-    let on_tab =
-        move |tab, headers| tabs.track_future(tab::run(Arc::clone(&hub.borrow()), tab, headers));
-    tokio::select! {
-        () = site::serve_tabs(listener, guard, routes, ending, BUFFER_BYTES_MAX, on_tab) => {}
-        () = following => {}
-    }
+    let on_tab = move |tab, headers| tabs.track_future(tab::run(Arc::clone(&hub), tab, headers));
+    site::serve_tabs(listener, guard, routes, ending, BUFFER_BYTES_MAX, on_tab).await;
 }

@@ -113,10 +113,6 @@ pub(super) async fn act(
     let outcome = once(id, Command::Moderate { by: by.clone(), measure: measure.clone() }).await;
     let why = match outcome {
         Err(Error::Inactive(why)) => why,
-        Err(Error::Refused(Refusal::Unreadable)) => {
-            "the nodes run an older release that does not support this action; upgrade all nodes"
-                .to_owned()
-        }
         outcome => return outcome.map_err(sentence),
     };
     // Version 1 frees and blocks single names, and accepts any name.

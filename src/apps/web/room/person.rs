@@ -15,10 +15,10 @@ use super::Hub;
 use super::admission::{Secret, Visitor};
 use super::audit;
 use super::earlier_users::Restrictions;
-use super::frames::{Action, ToPage, You};
+use super::frames::{Action, ActionId, ToPage, You};
 use super::moderation;
 use super::session;
-use super::socket::{ActionId, Out};
+use super::socket::Out;
 use super::text::{check_name, shown};
 use super::voter::{HAS_VOTED, VoterRequest};
 use crate::net::limits::RateLimit;
@@ -34,9 +34,6 @@ const RATE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 const NEEDS_ALL: &str = "This feature requires a cluster with service = \"all\" in its cluster \
     file.";
 
-const OLD_PAGE: &str =
-    "This page is out of date and cannot post in a moderated room. Reload the page.";
-
 /// The maximum number of blocked names in `you`.
 const BLOCKED_MAX: usize = 100;
 
@@ -47,7 +44,7 @@ const NEW_SECRET: &str =
 #[derive(Clone, Debug, Default)]
 pub(super) struct Person {
     pub(super) name: Option<String>,
-    /// The hash that identifies the browser, or the session if the page has no secret.
+    /// The hash that identifies the browser.
     pub(super) browser: [u8; 32],
     pub(super) claim: Option<ClaimId>,
     pub(super) is_moderator: bool,
@@ -66,28 +63,21 @@ pub(super) enum Request {
     Name(String),
     Moderate(String),
     Names,
-    Do(Arc<ActionId>, Action),
+    Do(ActionId, Action),
 }
 
 /// Returns a visitor under a name, with the proof of ownership for an `all` cluster.
 pub(super) fn actor(visitor: &Visitor, name: &str, is_moderator: bool) -> Actor {
-    let proof = match (&visitor.login, visitor.key) {
-        (Some(_), _) => Proof::Login,
-        (None, Some(key)) => Proof::Secret(SecretHash(key.0)),
-        (None, None) => Proof::None,
+    let proof = match visitor.login {
+        Some(_) => Proof::Login,
+        None => Proof::Secret(SecretHash(visitor.key.0)),
     };
     Actor { is_moderator, ..Actor::new(name, proof) }
 }
 
-/// Checks the form of a visitor's name. A page without a secret could use any number of names that
-/// no list shows and no block stops, so it only reads in a moderated room.
-pub(super) fn check_own_name(hub: &Hub, visitor: &Visitor, name: &str) -> Result<(), String> {
-    let is_moderated = || hub.admission.rules.secrets.borrow().moderator.is_some();
-    match (&visitor.login, visitor.key) {
-        (Some(_), _) => Ok(()),
-        (None, None) if is_moderated() => Err(OLD_PAGE.to_owned()),
-        (None, _) => check_name(name),
-    }
+/// Checks the form of a visitor's name, unless it comes from a login.
+pub(super) fn check_own_name(visitor: &Visitor, name: &str) -> Result<(), String> {
+    if visitor.login.is_some() { Ok(()) } else { check_name(name) }
 }
 
 /// Capitalises an error message and appends a full stop.
@@ -149,7 +139,7 @@ impl<'a> UserActions<'a> {
             _ => self.take_name(name, false, !is_elsewhere).await,
         };
         self.person.send_if_modified(|person| mem::take(&mut person.awaits_restrictions));
-        self.report(outcome, false).await;
+        self.report(outcome).await;
         loop {
             let (admission, secret) = (&self.hub.admission, self.moderator_secret);
             tokio::select! {
@@ -173,7 +163,7 @@ impl<'a> UserActions<'a> {
                     (Some(login), _) => self.take_name(login, true, true).await,
                     (None, _) => self.take_name(&name, true, true).await,
                 };
-                self.report(outcome, false).await;
+                self.report(outcome).await;
             }
             Request::Moderate(secret) => {
                 let outcome = self.hub.admission.check_moderator(self.visitor, &secret).await;
@@ -206,7 +196,7 @@ impl<'a> UserActions<'a> {
         self.person.send_modify(|person| {
             (person.is_moderator, person.is_signing_in) = (secret.is_ok(), false)
         });
-        self.report(secret.map(drop), true).await;
+        self.report(secret.map(drop)).await;
     }
 
     async fn on_revoked(&mut self, claims: Result<Arc<[ClaimId]>, broadcast::error::RecvError>) {
@@ -217,7 +207,7 @@ impl<'a> UserActions<'a> {
         });
         let outcome = if may_be_own { self.check_name_again().await } else { Ok(()) };
         if outcome.is_err() || is_moderator {
-            self.report(outcome, is_moderator).await;
+            self.report(outcome).await;
         }
     }
 
@@ -234,11 +224,8 @@ impl<'a> UserActions<'a> {
         outcome
     }
 
-    /// Sends the user's identity to the page. Pages of earlier releases get only a `sorry`.
-    async fn report(&self, outcome: Result<(), String>, understands: bool) {
-        if !understands && self.visitor.key.is_none() {
-            return self.out.sorry(outcome).await;
-        }
+    /// Sends the user's identity to the page.
+    async fn report(&self, outcome: Result<(), String>) {
         let Person { name, claim, is_moderator: moderator, .. } = self.person.borrow().clone();
         let names = match &self.hub.room {
             Some(room) if moderator => room.names().await.unwrap_or_default(),
@@ -259,7 +246,7 @@ impl<'a> UserActions<'a> {
         claims: bool,
         takes_over: bool,
     ) -> Result<(), String> {
-        check_own_name(self.hub, self.visitor, name)?;
+        check_own_name(self.visitor, name)?;
         self.identify(name, claims).await?;
         let name = self.person.borrow().name.clone();
         if self.hub.clusters.polls.is_some() {
@@ -301,7 +288,7 @@ impl<'a> UserActions<'a> {
     }
 
     /// Executes an action. Returns `None` if the voter takes it over and reports the outcome.
-    async fn act(&mut self, id: &Arc<ActionId>, action: Action) -> Result<Option<()>, String> {
+    async fn act(&mut self, id: &str, action: Action) -> Result<Option<()>, String> {
         let hub = self.hub;
         if hub.clusters.polls.is_none() && matches!(action, Action::Vote(..) | Action::Ask { .. }) {
             return Err("Polls are not available in this room.".to_owned());
@@ -330,7 +317,7 @@ impl<'a> UserActions<'a> {
                 if self.person.borrow().claim.is_none() {
                     self.check_name_again().await?;
                 }
-                VoterRequest::Vote { id: Arc::clone(id), poll, yes: choice == 0 }
+                VoterRequest::Vote { id: id.to_owned(), poll, yes: choice == 0 }
             }
             (Action::Vote(..), Some(_), _) => return Err(sentence(Refusal::NoSuchChoice)),
             (Action::Close(_), Some(poll), Some(_)) if is_moderator => {
@@ -339,7 +326,7 @@ impl<'a> UserActions<'a> {
             (Action::Close(_), Some(_), Some(_)) => return Err(sentence(Refusal::NotModerator)),
             (action, _, Some(room)) => return self.act_in_room(room, id, action).await.map(Some),
             (Action::Ask { question, seconds, choices }, ..) if choices.is_empty() => {
-                VoterRequest::Open { id: Arc::clone(id), question: question.into(), seconds }
+                VoterRequest::Open { id: id.to_owned(), question: question.into(), seconds }
             }
             _ => return Err(NEEDS_ALL.to_owned()),
         };
@@ -347,12 +334,7 @@ impl<'a> UserActions<'a> {
         Ok(None)
     }
 
-    async fn act_in_room(
-        &self,
-        room: &RoomClient,
-        id: &ActionId,
-        action: Action,
-    ) -> Result<(), String> {
+    async fn act_in_room(&self, room: &RoomClient, id: &str, action: Action) -> Result<(), String> {
         let Person { name, is_moderator, .. } = self.person.borrow().clone();
         let needs_name = !is_moderator || matches!(action, Action::Vote(..) | Action::Ask { .. });
         if name.is_none() && needs_name {
@@ -375,10 +357,10 @@ impl<'a> UserActions<'a> {
                     NewPoll { question, choices, for_ms: Some(seconds.saturating_mul(1000)) };
                 Command::Open { by, key: None, poll }
             }
-            action => return moderation::act(room, by, &id.text, action).await,
+            action => return moderation::act(room, by, id, action).await,
         };
         // Apply exactly once: a late retry could open a second poll.
-        let reply = session::once((all::NAME, &room.0), &id.text, command.encode());
+        let reply = session::once((all::NAME, &room.0), id, command.encode());
         room::reply(&reply.await.map_err(sentence)?).map(drop).map_err(sentence)
     }
 }

@@ -137,7 +137,6 @@ impl Polls {
                 why,
                 answered: choice.is_some(),
                 choice,
-                answer: choice.filter(|_| poll.choices.is_empty()).map(|choice| choice == 0),
                 closable: person.is_moderator || is_asker,
             }
         });
@@ -157,7 +156,6 @@ impl Polls {
                 why,
                 answered: own.is_some_and(Option::is_some),
                 choice: answer.map(|yes| u8::from(!yes)),
-                answer,
                 closable: person.is_moderator,
                 ..OpenPoll::default()
             }

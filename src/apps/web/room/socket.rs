@@ -1,6 +1,5 @@
 //! The WebSocket of a tab: messages, keep-alives, and rate limits on control frames.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::{Message as Frame, Utf8Bytes, WebSocket};
@@ -10,7 +9,7 @@ use futures_util::{SinkExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::frames::{FromPage, ToPage};
+use super::frames::{ActionId, FromPage, ToPage};
 use crate::apps::web::site::MESSAGE_BYTES_MAX;
 use crate::net::limits::RateLimit;
 
@@ -58,29 +57,8 @@ impl Out {
         }
     }
 
-    pub(super) async fn done(&self, action: Arc<ActionId>, outcome: Result<(), String>) {
-        if action.is_from_page {
-            self.send(&ToPage::Done(action.text.clone(), outcome.err())).await;
-        } else {
-            self.sorry(outcome).await;
-        }
-    }
-}
-
-/// The id of an action. It lives until the action is answered.
-#[derive(Debug)]
-pub(super) struct ActionId {
-    pub(super) text: String,
-    /// Whether the page chose the id, and so expects a `done` message.
-    pub(super) is_from_page: bool,
-}
-
-impl ActionId {
-    /// Returns the page's id, or else a new one.
-    pub(super) fn new(of_page: Option<String>) -> Arc<ActionId> {
-        let is_from_page = of_page.is_some();
-        let text = of_page.unwrap_or_else(|| uuid::Uuid::new_v4().simple().to_string());
-        Arc::new(ActionId { text, is_from_page })
+    pub(super) async fn done(&self, action: ActionId, outcome: Result<(), String>) {
+        self.send(&ToPage::Done(action, outcome.err())).await;
     }
 }
 

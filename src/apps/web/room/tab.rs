@@ -8,7 +8,7 @@
 
 use std::future::pending;
 use std::mem;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::Utf8Bytes;
@@ -18,13 +18,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
 
 use super::Hub;
-use super::admission::{Secret, Visitor};
-use super::frames::{Action, FromPage, Hello, Locked, ToPage, VERSION};
+use super::admission::Visitor;
+use super::frames::{FromPage, Hello, Locked, ToPage, VERSION};
 use super::history::{self, HistoryQuery};
 use super::log_id::LogId;
 use super::person::{Person, Request, UserActions, actor, check_own_name, sentence};
 use super::session::Session;
-use super::socket::{self, ALIVE, ActionId, End, Incoming, Out, Outgoing, throttle};
+use super::socket::{self, ALIVE, End, Incoming, Out, Outgoing, throttle};
 use super::voter::Voter;
 use crate::apps::web::site;
 use crate::client::{self, ErrorKind, Ticket};
@@ -40,9 +40,6 @@ const MESSAGES_MAX: (u32, Duration) = (100, Duration::from_secs(5));
 
 /// The maximum number of messages that wait for a slow page.
 const OUT_MAX: usize = 64;
-
-/// The maximum bytes of lines that a new page gets at first: two seconds at 128 kbit/s.
-const FIRST_BYTES_MAX: usize = 32 << 10;
 
 /// The limit of exact integers in JavaScript.
 const NUMBER_MAX: u64 = 1 << 53;
@@ -66,7 +63,7 @@ pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
             }
             end = outgoing.keep_alive() => return Err(end),
         };
-        (hello.code, hello.secret) = (None, None);
+        (hello.code, hello.secret) = (None, String::new());
         hub.nodes.until_polled().await;
         Ok((hello, visitor))
     };
@@ -116,7 +113,7 @@ impl AdmittedPage<'_> {
         let (to_voter, voter_requests) = mpsc::channel(OUT_MAX);
         let (tickets, answers) = mpsc::channel(OUT_MAX);
         let (queries, asked) = mpsc::channel(4);
-        let browser = visitor.key.unwrap_or_else(|| Secret::of("session", &hello.session)).0;
+        let browser = visitor.key.0;
         let awaits_restrictions = !visitor.earlier_users.is_empty();
         let person =
             watch::Sender::new(Person { browser, awaits_restrictions, ..Person::default() });
@@ -128,7 +125,6 @@ impl AdmittedPage<'_> {
             page: self,
             session,
             lines: limit,
-            asked: (String::new(), Weak::new()),
             person: &person,
             out: &out,
             tickets,
@@ -178,7 +174,7 @@ impl AdmittedPage<'_> {
     }
 
     fn is_foreign(self, log: &LogId) -> bool {
-        log.is_replaced || self.hello.log.as_ref().is_some_and(|own| log.differs_from(own))
+        self.hello.log.as_ref().is_some_and(|own| log.differs_from(own))
     }
 
     /// Waits until the cluster's log matches the page's log id, if the page sent one. The page's
@@ -200,9 +196,7 @@ impl AdmittedPage<'_> {
 
     /// Streams the room's lines and hide events. Returns if the page must reconnect.
     async fn send_lines(self, out: &Out) {
-        let AdmittedPage { hub, hello, visitor } = self;
-        // A page of an earlier release expects a fixed number of lines.
-        let bytes_max = if visitor.key.is_some() { FIRST_BYTES_MAX } else { usize::MAX };
+        let AdmittedPage { hub, hello, .. } = self;
         let hides = hub.lines.hides();
         if hello.next.is_none() {
             // The cache lags while the gateway starts, and the nodes' status lags afterwards.
@@ -210,7 +204,7 @@ impl AdmittedPage<'_> {
             out.send(&ToPage::Backlog(end)).await;
         }
         tokio::select! {
-            () = hub.lines.send((hello.next, bytes_max), hides, out) => {}
+            () = hub.lines.send(hello.next, hides, out) => {}
             Some(()) = self.send_earlier_hides(out) => {}
         }
     }
@@ -259,9 +253,6 @@ impl AdmittedPage<'_> {
                 out.send(&ToPage::Taken(number, slot)).await;
                 continue;
             };
-            if self.visitor.key.is_none() {
-                out.send(&ToPage::Sorry(why.clone())).await;
-            }
             out.send(&ToPage::Refused(number, why)).await;
         }
         End::Lost
@@ -284,7 +275,7 @@ impl AdmittedPage<'_> {
         people.mark_changed();
         locks.mark_changed();
         down.mark_changed();
-        let (mut keep_alive, mut explained) = (interval(socket::KEEP_ALIVE_INTERVAL), 0);
+        let mut keep_alive = interval(socket::KEEP_ALIVE_INTERVAL);
         loop {
             let update = tokio::select! {
                 Ok(()) = log.changed() => Some(hub.greeting(self.visitor).text()),
@@ -305,13 +296,6 @@ impl AdmittedPage<'_> {
             }
             let person = person.borrow_and_update().clone();
             let (open, past) = hub.polls.seen_by(&person);
-            // Pages of earlier releases cannot explain why a poll has no buttons.
-            let late = open.iter().rev().find(|poll| !poll.mine && poll.id > explained);
-            let late = late.filter(|_| self.visitor.key.is_none() && person.name.is_some());
-            if let Some((id, why)) = late.and_then(|poll| Some((poll.id, poll.why.clone()?))) {
-                explained = id;
-                out.send(&ToPage::Sorry(why)).await;
-            }
             out.send(&ToPage::Polls { open, past }).await;
         }
     }
@@ -325,8 +309,6 @@ struct Reader<'a> {
     page: AdmittedPage<'a>,
     session: Session,
     lines: RateLimit,
-    /// The question and action id of the page's last `ask` message, to detect a duplicate.
-    asked: (String, Weak<ActionId>),
     person: &'a watch::Sender<Person>,
     out: &'a Out,
     tickets: mpsc::Sender<Submitted>,
@@ -380,25 +362,7 @@ impl Reader<'_> {
                 self.request(Request::Moderate(secret)).await
             }
             FromPage::Names => self.request(Request::Names).await,
-            FromPage::Do(id, action) => {
-                self.request(Request::Do(ActionId::new(Some(id)), action)).await
-            }
-            FromPage::Vote(poll, yes) => {
-                let vote = Action::Vote(poll, u8::from(!yes));
-                self.request(Request::Do(ActionId::new(None), vote)).await
-            }
-            // Ignore a duplicate that arrives while the first request is still pending.
-            FromPage::Ask(question, _)
-                if question == self.asked.0 && self.asked.1.strong_count() > 0 =>
-            {
-                Ok(())
-            }
-            FromPage::Ask(question, seconds) => {
-                let id = ActionId::new(None);
-                self.asked = (question.clone(), Arc::downgrade(&id));
-                let ask = Action::Ask { question, seconds, choices: Vec::new() };
-                self.request(Request::Do(id, ask)).await
-            }
+            FromPage::Do(id, action) => self.request(Request::Do(id, action)).await,
             FromPage::Session(id) => {
                 let session = Session::new(&*self.page.hub.backend, &id, None);
                 let session = session.ok_or_else(|| End::sorry(BAD_SESSION))?;
@@ -434,12 +398,10 @@ impl Reader<'_> {
         let is_checked = |person: &Person| !person.is_signing_in && !person.awaits_restrictions;
         let person = person.wait_for(is_checked).await.map_err(|_| End::Lost)?.clone();
         let by = actor(visitor, &name, person.is_moderator);
-        let allowed = person.check_browser().and_then(|()| check_own_name(hub, visitor, &name));
+        let allowed = person.check_browser().and_then(|()| check_own_name(visitor, &name));
         let command = allowed.and_then(|()| hub.backend.say(by, text));
         let (line, refusal) = match command {
             Ok(line) => (line, None),
-            // A page of an earlier release would resend a refused line for ever, so disconnect it.
-            Err(why) if visitor.key.is_none() => return Err(End::sorry(why)),
             // Submit an empty command, which only consumes the request number.
             Err(why) => (Bytes::new(), Some(why)),
         };

@@ -4,17 +4,16 @@
 //! rejoins once the name is free. Requests queue in order until the service answers.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::frames::ToPage;
+use super::frames::{ActionId, ToPage};
 use super::polls::{CastVote, LATE, Polls};
 use super::session;
-use super::socket::{ActionId, Out};
+use super::socket::Out;
 use crate::cluster::{Cluster, Service};
 use crate::services::poll::client::{Error, PollClient, Terms, Vote};
 use crate::services::poll::messages::{
@@ -39,9 +38,9 @@ pub(super) enum VoterRequest {
     /// Sets or clears the user's name. With `takes_over`, takes the name from any other window.
     Name { name: Option<Bytes>, takes_over: bool },
     /// Votes in a yes/no poll.
-    Vote { id: Arc<ActionId>, poll: PollId, yes: bool },
+    Vote { id: ActionId, poll: PollId, yes: bool },
     /// Opens a yes/no poll.
-    Open { id: Arc<ActionId>, question: Bytes, seconds: u64 },
+    Open { id: ActionId, question: Bytes, seconds: u64 },
 }
 
 #[derive(Debug)]
@@ -61,8 +60,6 @@ pub(super) struct Voter<'a> {
     is_elsewhere: bool,
     /// The requests that the poll service has not answered yet.
     waiting: VecDeque<VoterRequest>,
-    /// Whether the page has been notified that its requests are delayed.
-    is_delayed: bool,
 }
 
 impl<'a> Voter<'a> {
@@ -81,7 +78,6 @@ impl<'a> Voter<'a> {
             checked_at: Instant::now(),
             is_elsewhere: false,
             waiting: VecDeque::new(),
-            is_delayed: false,
         }
     }
 
@@ -151,32 +147,14 @@ impl<'a> Voter<'a> {
                 }
                 Err(error) => {
                     self.waiting.push_front(request);
-                    if error != Error::Over {
-                        self.report_delay().await;
-                    }
                     return Err(error);
                 }
             }
         }
-        self.is_delayed = false;
         if self.name.as_ref().is_some_and(|name| self.polls.seems_free(name, self.checked_at)) {
             self.join_if_free().await?;
         }
         Ok(())
-    }
-
-    /// Reports a delay to pages that do not display their pending actions themselves.
-    async fn report_delay(&mut self) {
-        let is_unseen = |request: &VoterRequest| match request {
-            VoterRequest::Vote { id, .. } | VoterRequest::Open { id, .. } => !id.is_from_page,
-            VoterRequest::Name { .. } => false,
-        };
-        if !self.is_delayed && self.waiting.iter().any(is_unseen) {
-            self.is_delayed = true;
-            let text = "The poll service is not responding. Your vote or question will be retried \
-                        as long as this page stays open.";
-            self.out.send(&ToPage::Sorry(text.to_owned())).await;
-        }
     }
 
     async fn join_if_free(&mut self) -> Result<(), Error> {
@@ -222,7 +200,7 @@ impl<'a> Voter<'a> {
                 let for_ms = Some(seconds.saturating_mul(1000));
                 let open = Ask::Open { question: question.clone(), for_ms }.encode();
                 let carrier = self.client()?.carrier();
-                let opening = session::once((Service::Poll.name(), carrier), &id.text, open);
+                let opening = session::once((Service::Poll.name(), carrier), id, open);
                 let time_limit = Terms::default().patience;
                 let reply =
                     timeout(time_limit, opening).await.map_err(|_| Error::Silent(time_limit))?;

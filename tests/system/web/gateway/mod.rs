@@ -163,6 +163,7 @@ async fn join_code() -> Result<(), Failed> {
     }
     assert!(start.elapsed().as_secs() >= 1, "six guesses have five delays between them");
     web.tab(json!({ "pass": greeting["pass"] })).await?.next("room").await?;
+    ann.claim("ann").await?;
     ann.say("ann", "hello").await?;
     assert_eq!(ann.lines_until("hello").await?.len(), 1);
     web.wait_for_log("incorrect join code from 127.0.0.1").await?;
@@ -302,9 +303,9 @@ async fn another_log() -> Result<(), Failed> {
     let returning = web.tab(json!({ "log": log, "next": 1 })).await?.rest().await?;
     assert!(matches!(&returning[..], [.., last] if last == "anew"), "{returning:?}");
     assert!(returning.iter().all(|message| message.get("lines").is_none()), "{returning:?}");
-    // A page of an earlier release names no log, but its session is unknown.
-    let mut released = web.tab(json!({ "session": session, "after": 1, "next": 1 })).await?;
-    released.call(json!({ "say": [2, "ann", "again"] }), "anew").await?;
+    // This page has not learned its log's id, but its session is unknown.
+    let mut unaware = web.tab(json!({ "session": session, "after": 1, "next": 1 })).await?;
+    unaware.call(json!({ "say": [2, "ann", "again"] }), "anew").await?;
     let lines = web.tab(json!({})).await?.lines_until("note the date").await?;
     assert_eq!(lines[0][2], "the exam is on Friday");
     Ok(())
@@ -325,12 +326,12 @@ async fn poll_cluster() -> Result<(), Failed> {
         assert_eq!(sam.call(ask.clone(), "done").await?, json!(["1", null]));
     }
     assert_eq!(sam.act(json!({ "vote": [1, 1] })).await?, Value::Null);
-    assert_eq!(sam.poll(|poll| poll["voted"] == 1).await?["answer"], false);
+    assert_eq!(sam.poll(|poll| poll["voted"] == 1).await?["choice"], 1);
     assert_says(&sam.act(json!({ "hide": 0 })).await?, "service = \"all\"");
 
     let mut namesake = web.tab(json!({ "name": "sam", "secret": "two" })).await?;
     let seen = namesake.poll(|poll| poll["answered"] == true).await?;
-    assert_eq!((&seen["answer"], &seen["choice"]), (&Value::Null, &Value::Null));
+    assert_eq!(seen["choice"], Value::Null);
     for guess in [0, 1] {
         assert_says(&namesake.act(json!({ "vote": [1, guess] })).await?, "has already voted");
     }
@@ -338,12 +339,13 @@ async fn poll_cluster() -> Result<(), Failed> {
     drop(namesake);
     sam.next("here").await?;
     let mut kim = web.tab(json!({ "name": "kim" })).await?;
-    assert_says(&kim.next("sorry").await?, "who were in the room when this poll opened");
+    assert_says(&kim.poll(|_| true).await?["why"], "who were in the room when this poll opened");
 
     polls.stop(NodeId(0));
-    assert_says(&ann.call(json!({ "ask": ["Again?", 600] }), "sorry").await?, "will be retried");
-    ann.send(json!({ "ask": ["Again?", 600] })).await?;
-    ann.send(json!({ "vote": [1, true] })).await?;
+    let again = json!({ "do": ["2", { "ask": { "question": "Again?", "seconds": 600 } }] });
+    for message in [again.clone(), again, json!({ "do": ["3", { "vote": [1, 0] }] })] {
+        ann.send(message).await?;
+    }
     // Messages are read in order, so the answer shows that the gateway has those above.
     ann.say("ann", "is anybody there?").await?;
     polls.resume(NodeId(0));

@@ -35,9 +35,8 @@ async fn one_person() -> Result<(), Failed> {
         &sam.call(json!({ "name": "sam 6" }), "you").await?["sorry"],
         "limit of 5 registered names",
     );
-    let mut without_secret = web.tab(json!({ "name": "sam 7" })).await?;
-    assert_says(&without_secret.next("sorry").await?, "out of date");
-    without_secret.act(json!({ "vote": [1, 0] })).await?;
+    let without_secret = web.tab(json!({ "name": "sam 7", "secret": null })).await?.rest().await?;
+    assert_says(&json!(without_secret)[0]["sorry"], "Reload the page");
     real.act(json!({ "close": 1 })).await?;
     let result = &sam.when("polls", |polls| polls["past"][0].is_object()).await?["past"][0];
     assert_eq!((&result["counts"], &result["asker"]), (&json!([1, 0]), &json!("Ms Rivera")));

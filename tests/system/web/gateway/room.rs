@@ -42,7 +42,7 @@ pub(super) async fn moderator(web: &Web) -> Result<Tab, Failed> {
     Ok(tab)
 }
 
-/// Fails if another browser or a page without a secret can use a claimed name, if a reconnect takes
+/// Fails if another browser can use a claimed name, if a reconnect takes
 /// back a freed name, or if a repeated `free` takes the name from its next owner.
 async fn names() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
@@ -59,9 +59,6 @@ async fn names() -> Result<(), Failed> {
     assert_says(&eve.say("Ann Lee", "forged").await?, "is already taken");
     assert_says(&eve.say("eve", "a\u{1b}b").await?, "control character");
     assert!(eve.say("eve", "the numbers go on").await?.is_u64());
-    let mut released = two.tab(json!({ "name": "ann lee" })).await?;
-    assert_says(&released.next("sorry").await?, "is already taken");
-    assert_says(&released.say("ann lee", "forged").await?, "is already taken");
     assert_eq!(ann.lines_until("the numbers go on").await?.len(), 2);
 
     let mut teacher = moderator(&one).await?;
@@ -141,11 +138,10 @@ async fn polls() -> Result<(), Failed> {
     let seen = kim.when("polls", |polls| polls["past"][0]["counts"] == json!([0, 0, 1])).await?;
     assert_eq!(seen["open"], json!([]));
 
-    // The messages of a released page, and a poll from a terminal.
-    let mut sam = two.tab(json!({ "name": "sam" })).await?;
-    sam.send(json!({ "ask": ["Clear?", 600] })).await?;
-    sam.send(json!({ "vote": [2, true] })).await?;
-    sam.poll(|poll| poll["answer"] == true).await?;
+    // A yes/no poll, and a poll from a terminal.
+    let mut sam = member(&two, "sam").await?;
+    sam.act(json!({ "ask": { "question": "Clear?", "seconds": 600 } })).await?;
+    assert_eq!(sam.act(json!({ "vote": [2, 0] })).await?, Value::Null);
     let mut teacher = moderator(&one).await?;
     assert_eq!(teacher.act(json!({ "close": 2 })).await?, Value::Null);
     sam.when("people", |people| people["count"] == 3).await?;
@@ -187,7 +183,7 @@ async fn history() -> Result<(), Failed> {
         let web = Web::of(&[&cluster], "")?;
         let mut tab = web.tab(json!({})).await?;
         let newest = json!(tab.lines_until(&format!("{}.", text(LINES - 1))).await?);
-        assert!(numbers(&newest).ends_with(&Vec::from_iter(LINES - 200..LINES)));
+        assert!(numbers(&newest).ends_with(&Vec::from_iter(LINES - 100..LINES)));
 
         let (mut found, mut before) = (Vec::new(), Value::Null);
         while found.is_empty() || !before.is_null() {

@@ -142,6 +142,7 @@ async fn join_code() -> Result<(), Failed> {
     assert_eq!(web.tab(json!({})).await?.next("locked").await?["why"], "code");
     write("BLUE TIGER 42\r\n")?;
     until("the good file is read", async || Ok(metric(web.port, "reload_failed")? == "0")).await?;
+    ann.claim("ann").await?;
     assert!(ann.say("ann", "still here").await?.is_u64());
 
     write("cafe\u{301} au lait\n")?;

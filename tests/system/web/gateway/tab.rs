@@ -96,7 +96,8 @@ impl Web {
             }
         });
         let mut tab = Tab { sink, messages, reader, unread: Vec::new(), said: 0 };
-        let mut hello = json!({ "page": 1, "session": random_id(), "name": "" });
+        let mut hello =
+            json!({ "page": 1, "session": random_id(), "name": "", "secret": random_id() });
         for (field, value) in fields.as_object().into_iter().flatten() {
             hello[field] = value.clone();
         }
@@ -192,6 +193,12 @@ impl Tab {
     ) -> Result<Vec<Value>, Failed> {
         let _ = self.sink.send_all(&mut stream::iter(frames).map(Ok)).await;
         self.rest().await
+    }
+
+    /// Chooses a name, and waits until the tab may use it.
+    pub(crate) async fn claim(&mut self, name: &str) -> Result<(), Failed> {
+        self.send(json!({ "name": name })).await?;
+        self.when("you", |you| you["name"] == name).await.map(drop)
     }
 
     /// Sends a line, and returns its slot or the reason for its refusal.

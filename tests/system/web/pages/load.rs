@@ -64,9 +64,14 @@ async fn play(
     let connecting = connect_async_with_config(address(port), Some(config), true);
     let (mut socket, _) = connecting.await.ok()?;
     let (session, name) = (format!("{:032x}", fastrand::u128(..)), format!("page-{id}"));
-    let hello = json!({ "page": 1, "session": session, "after": null, "name": name });
-    socket.send(Message::text(json!({ "hello": hello }).to_string())).await.ok()?;
-    socket.next().await?.ok()?;
+    let hello = json!({ "page": 1, "session": session, "name": "", "secret": name });
+    for message in [json!({ "hello": hello }), json!({ "name": name })] {
+        socket.send(Message::text(message.to_string())).await.ok()?;
+    }
+    let has_name = |text: &str| {
+        serde_json::from_str::<serde_json::Value>(text).is_ok_and(|it| it["you"]["name"] == name)
+    };
+    while !has_name(socket.next().await?.ok()?.to_text().ok()?) {}
     timeout(DRAIN_TIMEOUT * 10, barrier.wait()).await.ok()?;
     let (begun, mut due, mut number) = (tokio::time::Instant::now(), due.into_iter().peekable(), 0);
     let run = std::process::id().to_string();

@@ -11,7 +11,6 @@ for (const [what, hidden, seen, backlog, messages, expected] of [
   ["a line behind the backlog", true, null, 4, [[0, 1], [3], [4]], { count: 1, marked: [4], moves: 2 }],
   ["both in one message", true, null, 2, [[0, 1, 2, 3]], { count: 2, marked: [2], moves: 1 }],
   ["slots without lines", true, null, 9, [[0], [9], [10]], { count: 2, marked: [9], moves: 1 }],
-  ["an earlier gateway", true, null, null, [[0, 1], [2]], { count: 1, marked: [2], moves: 1 }],
   ["an unread backlog", false, 2, 4, [[0, 1], [2, 3], [4]], { count: 0, marked: [2], moves: 2 }],
   ["a backlog that was read", false, 2, 4, [[0, 1], [4]], { count: 0, marked: [], moves: 1 }],
 ]) {
@@ -22,7 +21,7 @@ for (const [what, hidden, seen, backlog, messages, expected] of [
     arrive.call(reading, place);
   };
   reading.reset(seen);
-  if (backlog !== null) reading.onBacklog(backlog);
+  reading.onBacklog(backlog);
   for (const slots of messages) {
     reading.onLines(reading.end ?? 0, slots.at(-1) + 1, slots.map(slot => [slot, "ann", "x"]), "kim");
   }
