@@ -85,7 +85,6 @@ spec:
           env:
             - name: INDELIBLE_ID
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
-            # A variable, because the image of release 0.4.0 would refuse the flag.
             - {name: INDELIBLE_REPLACE_LOST, value: "1"}
           ports: [{name: member, containerPort: 7000}, {name: metrics, containerPort: 9700}]
           livenessProbe: {httpGet: {path: /livez, port: 9700}}

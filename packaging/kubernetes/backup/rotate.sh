@@ -37,7 +37,7 @@ flock 9
 
 # If no member answers yet, the Job fails and is retried: a backup without an id is never removed.
 line=$(indelible status | grep '^cluster id:') || exit 69
-# A cluster has no id until all of its members have run release 0.5.0 or later.
+# A cluster has no id until its members have agreed on one.
 id=$(echo "$line" | sed -n 's/^cluster id: \([0-9a-f]\{32\}\)$/\1/p')
 rm -f unchecked
 indelible backup --to unchecked ${id:+"--cluster-id=$id"}
