@@ -1,16 +1,22 @@
 //! Real clients, unchanged: Python with the commands of the manual, Python's and Slack's libraries,
 //! nginx, and a browser.
 
+use std::convert::Infallible;
+use std::future::pending;
+
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::http_client::ApiGateway;
 use super::python::Installed;
 use super::running;
 use crate::support::browser::Browser;
+use crate::support::http::Http;
 use crate::support::nginx::nginx;
-use crate::support::{Run, command};
+use crate::support::{Run, command, data};
 
 pub(super) const MANUAL: &str = include_str!("../../../docs/http-api.md");
 
@@ -67,6 +73,52 @@ assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
     Ok(())
 }
 
+/// Returns the manual's configuration of nginx. Only the addresses are replaced.
+fn nginx_configuration(proxy: &str, [one, other]: [&str; 2]) -> Result<String, Failed> {
+    let block = MANUAL.split("```nginx\n").nth(1).and_then(|it| it.split("```").next());
+    let servers = block.ok_or("the manual lacks the configuration")?;
+    let servers = servers.replace("listen 8080;", &format!("listen {proxy};"));
+    let servers = servers.replace("127.0.0.1:7081 ", &format!("{one} "));
+    Ok(servers.replace("127.0.0.1:7082 ", &format!("{other} ")))
+}
+
+/// The first gateway that gets a request dies before it responds. Fails if the manual's
+/// configuration of nginx passes a write on to the second gateway, or does not pass on a read.
+pub(super) async fn nginx_resends_only_reads() -> Result<(), Failed> {
+    for (method, expected) in [("PUT", 502), ("DELETE", 502), ("POST", 502), ("GET", 204)] {
+        let (folder, ports) = (data()?, Ports::reserve(1)?);
+        let proxy = format!("127.0.0.1:{}", ports.port(0));
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?.to_string();
+        let servers = nginx_configuration(&proxy, [&address, &address])?;
+        let _nginx = nginx(folder.path(), &servers, ports.port(0)).await?;
+
+        let request = format!("{method} /v1/topics/a%2Fb?if_last=7");
+        let gateways = async {
+            drop(accept_request(&listener, &request).await?);
+            let mut second = accept_request(&listener, &request).await?;
+            second.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
+            pending::<Result<Infallible, Failed>>().await
+        };
+        let mut connection = Http::new(proxy).connect().await?;
+        let proxied = request.replace(" /", " /indelible/");
+        let answer = tokio::select! {
+            answer = connection.try_send(&proxied, "") => answer?,
+            failure = gateways => match failure? {},
+        };
+        assert_eq!(answer.status, expected, "{method}");
+    }
+    Ok(())
+}
+
+/// Accepts a connection, and reads a request without a body, which must have this method and path.
+async fn accept_request(listener: &TcpListener, expected: &str) -> Result<TcpStream, Failed> {
+    let mut lines = BufReader::new(listener.accept().await?.0).lines();
+    assert_eq!(lines.next_line().await?, Some(format!("{expected} HTTP/1.1")));
+    while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
+    Ok(lines.into_inner().into_inner())
+}
+
 /// Runs `python_clients.py` against the manual's configuration of nginx, one of whose two gateways
 /// is down. The script says what each check guards.
 pub(super) async fn behind_nginx() -> Result<(), Failed> {
@@ -74,11 +126,8 @@ pub(super) async fn behind_nginx() -> Result<(), Failed> {
     std::fs::write(cluster.path("tokens"), "app secret\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     gateway.http.bearer("secret").call("GET /v1/lines").await?.ok();
-    let block = MANUAL.split("```nginx\n").nth(1).and_then(|it| it.split("```").next());
     let [proxy, down] = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at)));
-    let servers = block.ok_or("the manual lacks the configuration")?.replace("8080", &proxy);
-    let servers = servers.replace("127.0.0.1:7081", &gateway.http.address);
-    let servers = servers.replace("127.0.0.1:7082", &down);
+    let servers = nginx_configuration(&proxy, [&gateway.http.address, &down])?;
     let _nginx = nginx(cluster.folder(), &servers, ports.port(0)).await?;
     let mut python = command(PYTHON, "-c");
     python.args([include_str!("python_clients.py"), &format!("http://{proxy}/indelible")]);

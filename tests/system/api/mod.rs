@@ -131,6 +131,11 @@ pub(crate) fn tests() -> Vec<Trial> {
             clients::behind_nginx,
         ),
         test_if(
+            "api::nginx_never_resends_a_write",
+            &[Program("nginx")],
+            clients::nginx_resends_only_reads,
+        ),
+        test_if(
             "api::an_event_source_resumes",
             &[Program("chromedriver"), Browser],
             clients::event_source,

@@ -42,7 +42,10 @@ with httpx_sse.connect_sse(client, "GET", lines) as source:
 
 # The proxy must keep `%2F` and the query, and pass a long list of names.
 names = ",".join(["jobs%2Fa%20b", *(f"{number:01024}" for number in range(50))])
-assert client.put(f"{URL}/v1/locks/{names}/holds/1?ttl_ms=600000").json()["ttl_ms"] == 600_000
+hold = f"{URL}/v1/locks/{names}/holds/1?ttl_ms=600000"
+# nginx does not pass a `PUT` on from the gateway that is down to the other one.
+grant = next(it for it in map(client.put, [hold] * 10) if it.status_code != 502)
+assert grant.json()["ttl_ms"] == 600_000
 assert client.get(f"{URL}/v1/locks?prefix=jobs").json()["locks"][0]["name"] == "jobs/a b"
 
 # A generated client resolves the address of the server against that of the document.

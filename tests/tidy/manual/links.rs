@@ -59,7 +59,10 @@ fn named_pages(text: &str) -> Vec<&str> {
 #[test]
 fn every_link_resolves() {
     let mut dead = Vec::new();
-    for page in [vec![in_root("README.md"), in_root("CHANGELOG.md")], pages("docs"), pages(".github")].concat() {
+    for page in
+        [vec![in_root("README.md"), in_root("CHANGELOG.md")], pages("docs"), pages(".github")]
+            .concat()
+    {
         for target in targets(&read(&page)) {
             if !resolves(&page, &target) {
                 dead.push(format!("{}: {target}", page.display()));
