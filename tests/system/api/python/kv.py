@@ -20,6 +20,22 @@ def conditions() -> None:
     assert client.get("app/a") is None
 
 
+def if_last_none() -> None:
+    """Fails if `None` disables the condition, or if a write without `if_last` has a condition."""
+    client.put("owner", "ann")
+    for write in [
+        lambda: client.put("owner", "bob", if_last=None),
+        lambda: client.append("owner", "bob", keep=True, if_last=None),
+        lambda: client.delete("owner", if_last=None),
+    ]:
+        with raises(ValueError) as caught:
+            write()
+        assert '"none" for a missing key' in str(caught.error)
+    assert client.get("owner") == "ann"
+    client.put("owner", "bob")
+    assert client.get("owner") == "bob"
+
+
 def lost_response() -> None:
     """Fails if a retried `put` is applied twice."""
     responses = iter([False])
@@ -95,4 +111,5 @@ def first_example() -> None:
     assert not doctest.DocTestRunner(verbose=False).run(example).failed
 
 
-run(conditions, lost_response, invalid_arguments, foreign_responses, full_store, first_example)
+run(conditions, if_last_none)
+run(lost_response, invalid_arguments, foreign_responses, full_store, first_example)
