@@ -1,161 +1,125 @@
 //! Edits the text of a cluster file after a reconfiguration.
 //!
-//! Comments, permissions and formatting are preserved. The text is split into blocks: one for each
-//! header such as `[[node]]`, with the comment lines right above it. Blocks of former members are
-//! removed, and blocks of new members are added after the last member.
+//! Comments, permissions and formatting are preserved. A former member is removed together with the
+//! comment right above it, and new members are added after the last member.
 
-use std::collections::BTreeMap;
-use std::mem::take;
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
 
-use serde::Deserialize;
-
-use super::{Cluster, File, FileNode};
+use super::{Cluster, File, Member};
+use crate::paxos::NodeId;
 
 /// Rewrites the text of a cluster file, whose lines end in LF, to list the members of `cluster`.
 /// `configuration` is the number of the last reconfiguration, or 0 if there was none.
 ///
 /// # Errors
 ///
-/// If the text does not describe a cluster, or lists the members in another form than `[[node]]`.
-/// The error is one line.
+/// If the text does not describe a cluster. The error is one line.
 pub fn revise(text: &str, cluster: &Cluster, configuration: u32) -> Result<String, String> {
-    let old = File::parse(text)?;
-    let mut names: BTreeMap<u16, String> = BTreeMap::new();
-    for node in old.node {
-        names.extend(node.tls_name.map(|name| (node.id, name)));
-    }
-    let node = |mut node: FileNode| {
-        node.tls_name = names.remove(&node.id);
-        node
-    };
-    let node = cluster.nodes.iter().map(FileNode::of).map(node).collect();
-    let configuration = (configuration > 0).then_some(configuration);
-    let wanted = File { configuration, node, ..old };
-    if File::parse(text)?.sorted() == wanted {
-        return Ok(text.to_owned());
-    }
-    let edited = edit(text, &wanted);
-    // The edit fails on other TOML forms, such as `node = [{ id = 0, .. }]`.
-    let is_right = File::parse(&edited).is_ok_and(|found| found.sorted() == wanted);
-    if is_right {
-        Ok(edited)
-    } else {
-        Err("cannot update the member list in this file automatically: rewrite each member as a \
-             separate [[node]] table first"
-            .to_owned())
-    }
-}
-
-/// Returns the text of a cluster file with this `cluster_id`.
-#[cfg(feature = "cli")]
-pub(crate) fn with_id(text: &str, id: &str) -> String {
-    let mut blocks = split(text);
-    blocks[0] = with_setting(&blocks[0], "cluster_id", Some(format!("\"{id}\"")));
-    blocks.concat()
-}
-
-impl File {
-    fn sorted(mut self) -> File {
-        self.node.sort_by_key(|node| node.id);
-        self
-    }
-}
-
-fn edit(text: &str, wanted: &File) -> String {
-    let mut missing: BTreeMap<u16, &FileNode> =
-        wanted.node.iter().map(|node| (node.id, node)).collect();
-    let (mut blocks, mut place) = (Vec::new(), None);
-    for (at, block) in split(text).into_iter().enumerate() {
-        if at == 0 {
-            let number = wanted.configuration.map(|number| number.to_string());
-            blocks.push(with_setting(&block, "configuration", number));
-        } else if let Some(old) = member(&block) {
-            let new = missing.remove(&old.id);
-            blocks.extend(new.map(|new| with_address(&block, &old.address, &new.address)));
-            place = Some(blocks.len());
+    let listed: Vec<NodeId> = File::parse(text)?.node.iter().map(|it| NodeId(it.id)).collect();
+    let joined = cluster.nodes.iter().filter(|member| !listed.contains(&member.id));
+    let joined = joined.map(table_of);
+    edit(text, |document| {
+        if configuration == 0 {
+            document.remove("configuration");
         } else {
-            blocks.push(block);
+            set(document.as_table_mut(), "configuration", i64::from(configuration).into());
         }
-    }
-    let place = place.unwrap_or(blocks.len());
-    let rest = blocks.split_off(place);
-    for node in missing.into_values() {
-        let witness = if node.witness { "witness = true\n" } else { "" };
-        let (id, address) = (node.id, &node.address);
-        blocks.push(format!("[[node]]\nid = {id}\naddress = \"{address}\"\n{witness}"));
-    }
-    blocks.extend(rest);
-    let mut edited = String::new();
-    for block in blocks {
-        // Blocks are separated by one blank line.
-        if !edited.is_empty() {
-            edited.truncate(edited.trim_end().len());
-            edited += "\n\n";
+        match document.entry("node").or_insert_with(toml_edit::array) {
+            Item::ArrayOfTables(tables) => {
+                tables.extend(joined);
+                let left_over = revise_tables(tables, cluster);
+                let trailing = left_over + document.trailing().as_str().unwrap_or_default();
+                document.set_trailing(trailing);
+            }
+            Item::Value(Value::Array(array)) => {
+                joined.for_each(|table| push_inline(array, table));
+                array
+                    .retain(|node| node.as_inline_table().is_some_and(|it| is_member(it, cluster)));
+                let nodes = array.iter_mut().filter_map(Value::as_inline_table_mut);
+                nodes.for_each(|node| update(node, cluster));
+            }
+            _ => unreachable!("`File::parse` accepts only a list of nodes"),
         }
-        edited += &block;
-    }
-    edited.truncate(edited.trim_end().len());
-    edited + "\n"
+    })
 }
 
-/// Splits a text before each header, or before the comment lines above it. The first block has no
-/// header.
-fn split(text: &str) -> Vec<String> {
-    let (mut blocks, mut block, mut comment) = (Vec::new(), String::new(), String::new());
-    for line in text.split_inclusive('\n') {
-        let begin = line.trim_start();
-        if begin.starts_with('#') {
-            comment += line;
-            continue;
+/// Returns the text of a cluster file with this `cluster_id`. Fails like [`revise`].
+#[cfg(feature = "cli")]
+pub(crate) fn with_id(text: &str, id: &str) -> Result<String, String> {
+    edit(text, |document| set(document.as_table_mut(), "cluster_id", id.into()))
+}
+
+fn edit(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, String> {
+    let before = File::parse(text)?;
+    let mut document = text.parse::<DocumentMut>().map_err(|error| error.message().to_owned())?;
+    change(&mut document);
+    let edited = document.to_string();
+    // A file that is up to date stays as it is, even without a final newline.
+    Ok(if File::parse(&edited)? == before { text.to_owned() } else { edited })
+}
+
+/// Updates `[[node]]` tables, and removes those of former members. A comment that a blank line
+/// separates from a removed table is about something else, so it moves to the next table. Returns
+/// the comments that no table follows.
+fn revise_tables(tables: &mut ArrayOfTables, cluster: &Cluster) -> String {
+    let mut moved = String::new();
+    for table in tables.iter_mut() {
+        let above = table.decor().prefix().and_then(|it| it.as_str()).unwrap_or("\n").to_owned();
+        if is_member(table, cluster) {
+            table.decor_mut().set_prefix(std::mem::take(&mut moved) + &above);
+            update(table, cluster);
+        } else if let Some(blank_line) = above.rfind("\n\n") {
+            moved += &above[..=blank_line];
         }
-        if begin.starts_with('[') {
-            blocks.push(take(&mut block));
-        }
-        block = block + &take(&mut comment) + line;
     }
-    blocks.push(block + &comment);
-    blocks
+    tables.retain(|table| is_member(table, cluster));
+    moved
 }
 
-/// Returns the member that a block describes.
-fn member(block: &str) -> Option<FileNode> {
-    #[derive(Deserialize)]
-    struct Block {
-        node: Vec<FileNode>,
+/// Appends a member to `node = [..]`. It gets its own line if the last member has one.
+fn push_inline(array: &mut Array, table: Table) {
+    let above = array.iter().last().and_then(|last| last.decor().prefix()?.as_str());
+    let indent = above.and_then(|above| Some(&above[above.rfind('\n')?..])).unwrap_or(" ");
+    let node = Value::from(table.into_inline_table()).decorated(indent, "");
+    array.push_formatted(node);
+}
+
+fn table_of(member: &Member) -> Table {
+    Table::from_iter([("id", i64::from(member.id.0))])
+}
+
+fn member_of<'c>(node: &dyn TableLike, cluster: &'c Cluster) -> Option<&'c Member> {
+    let id = node.get("id")?.as_integer()?;
+    cluster.member(NodeId(id.try_into().ok()?))
+}
+
+fn is_member(node: &dyn TableLike, cluster: &Cluster) -> bool {
+    member_of(node, cluster).is_some()
+}
+
+/// Writes a member's address and role into its table.
+fn update(node: &mut dyn TableLike, cluster: &Cluster) {
+    let Some(member) = member_of(node, cluster) else { return };
+    set(node, "address", member.address.as_str().into());
+    if member.witness || node.contains_key("witness") {
+        set(node, "witness", member.witness.into());
     }
-    toml::from_str::<Block>(block).ok()?.node.pop()
 }
 
-/// Returns the block of a member with its new address.
-fn with_address(block: &str, old: &str, new: &str) -> String {
-    let replace = |line: &str| match line.trim_start().starts_with("address") {
-        true => line.replacen(old, new, 1),
-        false => line.to_owned(),
-    };
-    block.split_inclusive('\n').map(replace).collect()
-}
-
-/// Sets or removes a key in the file's first block. A new key follows the last setting.
-fn with_setting(block: &str, name: &str, value: Option<String>) -> String {
-    let key = |line: &str| line.split_once('=').map(|(key, _)| key.trim().to_owned());
-    let is_setting = |line: &&str| !line.trim_start().starts_with('#') && key(line).is_some();
-    let is_named = |line: &&str| key(line).is_some_and(|key| key == name);
-    let setting = value.map(|value| format!("{name} = {value}\n"));
-    let lines: Vec<&str> = block.split_inclusive('\n').collect();
-    let others = lines.iter().copied().filter(|line| !is_named(line));
-    let mut edited: Vec<String> = others.map(str::to_owned).collect();
-    let place = match lines.iter().position(is_named) {
-        Some(place) => place,
-        None => lines.iter().rposition(is_setting).map_or(0, |last| last + 1),
-    };
-    edited.splice(place..place, setting);
-    edited.concat()
+/// Sets a key, and keeps the comments around it. A new key follows the last one.
+fn set(table: &mut dyn TableLike, key: &str, mut value: Value) {
+    if let Some(old) = table.get_mut(key).and_then(Item::as_value_mut) {
+        *value.decor_mut() = old.decor().clone();
+        *old = value;
+    } else {
+        table.insert(key, value.into());
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::check_nodes;
+    use crate::cluster::{FileNode, check_nodes};
 
     const OLD: &str = "\
 # Our room
@@ -226,12 +190,49 @@ admins = [\"ops\"]
         assert_eq!(revise(OLD, &same, 0).expect("a file"), OLD);
     }
 
-    /// Fails if a file with inline tables for its members is corrupted.
+    /// Fails if a comment that is not about a removed member goes with it.
     #[test]
-    fn rewriting_rejects_members_in_inline_tables() {
-        let text = "cluster = \"room\"\nnode = [{ id = 0, address = \"a:1\" }]\n";
-        let new = members(&[(0, "a:1"), (1, "b:1")]);
-        assert!(revise(text, &new, 2).expect_err("refused").contains("[[node]] table first"));
-        assert!(revise("cluster = 7", &new, 2).is_err());
+    fn comments_above_a_blank_line_survive_a_removal() {
+        let node = |id: u16| format!("\n[[node]]\nid = {id}\naddress = \"a:{}\"\n", id + 1);
+        let (head, first, last) =
+            ("cluster = \"room\"\n", "# election = \"1s\"\n", "\n# Backups\n");
+        let old = [head, first, &node(0), &node(1), last, &node(2)].concat();
+        let new = [head, "configuration = 2\n", first, &node(1), last].concat();
+        assert_eq!(revise(&old, &members(&[(1, "a:2")]), 2), Ok(new));
+    }
+
+    const INLINE: &str = "\
+cluster = \"room\"
+node = [
+  { id = 0, address = \"a:1\" },
+  { id = 1, address = \"b:1\", tls_name = \"b\" },
+]
+";
+
+    /// Fails if members in inline tables are not added, removed and moved.
+    #[test]
+    fn an_inline_member_list_is_rewritten() {
+        let new = "\
+cluster = \"room\"
+node = [
+  { id = 1, address = \"b:2\", tls_name = \"b\" },
+  { id = 3, address = \"d:1\", witness = true },
+]
+configuration = 2
+";
+        let cluster = members(&[(1, "b:2"), (3, "d:1")]);
+        assert_eq!(revise(INLINE, &cluster, 2).as_deref(), Ok(new));
+        assert!(revise("cluster = 7", &cluster, 2).is_err());
+    }
+
+    /// Fails if the ID lands inside a member list, or is written twice.
+    #[cfg(feature = "cli")]
+    #[test]
+    fn the_cluster_id_is_a_top_level_key() {
+        let line = "cluster_id = \"ab\"\n";
+        assert_eq!(with_id(INLINE, "ab"), Ok(format!("{INLINE}{line}")));
+        let pinned = OLD.replace("\"1s\"\n", &format!("\"1s\"\n{line}"));
+        assert_eq!(with_id(OLD, "ab").as_ref(), Ok(&pinned));
+        assert_eq!(with_id(&pinned.replace("ab", "cd"), "ab"), Ok(pinned));
     }
 }

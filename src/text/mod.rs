@@ -1,10 +1,10 @@
-//! Reads text in any common encoding and line ending, and converts it to UTF-8 with LF.
+//! Reads text in UTF-8 or UTF-16, and converts it to UTF-8 with LF.
 //!
-//! A text may begin with a byte order mark, may be in UTF-16, and may end its lines with CR LF or,
-//! as on old Macs, with CR alone. This module converts all these forms to UTF-8 without a mark,
-//! with an LF after each line. [`decode`] is for files that must be valid text. [`normalize`] is
-//! for files with chat messages, which may hold any bytes. [`Lines`] is for input that is still
-//! arriving, and [`Reader`] reads such input from a file or a pipe.
+//! A text may begin with a byte order mark, which UTF-16 requires, and may end its lines with
+//! CR LF. This module converts these forms to UTF-8 without a mark, with an LF after each line.
+//! [`decode`] is for files that must be valid text. [`normalize`] is for files with chat messages,
+//! which may hold any bytes. [`Lines`] is for input that is still arriving, and [`Reader`] reads
+//! such input from a file or a pipe.
 
 pub(crate) mod advised;
 pub mod escape;
@@ -13,14 +13,14 @@ pub(crate) mod invocation;
 pub(crate) mod search;
 #[cfg(feature = "cli")]
 pub(crate) mod shell;
-#[cfg(feature = "cli")]
 pub(crate) mod terminal;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use bytes::{Buf, BytesMut};
+use bytes::{BufMut, BytesMut};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// The error of a text that cannot be read: the line and the cause.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,6 +44,12 @@ pub enum Cause {
     /// The line holds an incomplete UTF-16 character.
     #[error("incomplete UTF-16 character: the text is corrupted or truncated")]
     NotUtf16,
+    /// The text begins like UTF-16, but has no byte order mark.
+    #[error("the text looks like UTF-16 without a byte order mark; save it as UTF-8")]
+    UnmarkedUtf16,
+    /// The text has CRs between its lines, and no LF.
+    #[error("the lines end in CR alone; save the text with LF or CRLF line endings")]
+    CrOnly,
     /// The line has more bytes than the reader accepts.
     #[error("longer than {0} bytes")]
     TooLong(usize),
@@ -101,7 +107,7 @@ pub fn decode(file: &[u8]) -> Result<String, Unreadable> {
 ///
 /// # Errors
 ///
-/// If the file is in UTF-16 and damaged.
+/// If the file is in UTF-16 and damaged or without a byte order mark, or if its lines end in CR.
 pub fn normalize(file: &[u8]) -> Result<Vec<u8>, Unreadable> {
     let mut lines = Lines::new(usize::MAX);
     lines.feed(file);
@@ -120,11 +126,8 @@ pub fn normalize(file: &[u8]) -> Result<Vec<u8>, Unreadable> {
 pub struct Lines {
     /// The maximum length of a line in bytes.
     max: usize,
-    /// The encoding; `None` until enough bytes have arrived to detect it.
-    encoding: Option<Encoding>,
-    /// The character that ends a line: LF, or CR in a text that has no LF.
-    end: u8,
-    /// The bytes that have arrived and were not yielded yet.
+    input: Input,
+    /// The bytes that have arrived and were not yielded yet. UTF-16 is already converted.
     rest: BytesMut,
     /// The length of the part of `rest` that is known to hold no line end.
     searched: usize,
@@ -135,14 +138,20 @@ pub struct Lines {
     is_over: bool,
 }
 
-/// The encoding of a text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
+/// How the bytes that arrive are treated.
+#[derive(Debug)]
+enum Input {
+    /// Too few bytes have arrived to tell whether the text has a byte order mark.
+    Undecided,
     /// UTF-8, possibly with invalid bytes.
     Bytes,
-    Utf16Le,
-    Utf16Be,
+    Utf16(Decoder),
+    /// No line of the text can be read, so the bytes are dropped.
+    Rejected,
 }
+
+/// Stands for an invalid UTF-16 character in converted text. UTF-8 never contains this byte.
+const MALFORMED: u8 = 0xff;
 
 impl Lines {
     /// Creates a line splitter for lines of at most `max` bytes.
@@ -150,8 +159,7 @@ impl Lines {
     pub fn new(max: usize) -> Lines {
         Lines {
             max,
-            encoding: None,
-            end: b'\n',
+            input: Input::Undecided,
             rest: BytesMut::new(),
             searched: 0,
             line: 1,
@@ -162,12 +170,19 @@ impl Lines {
 
     /// Adds the next bytes. Memory stays bounded if the caller first takes all lines.
     pub fn feed(&mut self, bytes: &[u8]) {
-        self.rest.extend_from_slice(bytes);
+        match &mut self.input {
+            Input::Undecided | Input::Bytes => self.rest.extend_from_slice(bytes),
+            Input::Utf16(decoder) => convert(decoder, bytes, self.is_over, &mut self.rest),
+            Input::Rejected => (),
+        }
     }
 
     /// Marks the end of the text. After that, a last line without a line end counts as complete.
     pub fn end(&mut self) {
-        self.is_over = true;
+        if !std::mem::replace(&mut self.is_over, true) {
+            // The decoder may hold the first half of a character.
+            self.feed(&[]);
+        }
     }
 
     /// Returns the number of the last complete line, or 0. Errors carry their own line number.
@@ -176,76 +191,65 @@ impl Lines {
         self.line - 1
     }
 
-    /// Returns the encoding, once enough bytes have arrived to detect it. Without a mark, UTF-16 is
-    /// recognised by two Latin characters, each of which has a zero byte.
-    fn encoding(&mut self) -> Option<Encoding> {
-        if self.encoding.is_none() {
-            let (encoding, mark) = match &*self.rest {
-                [0xef, 0xbb, 0xbf, ..] => (Encoding::Bytes, 3),
-                [0xff, 0xfe, ..] => (Encoding::Utf16Le, 2),
-                [0xfe, 0xff, ..] => (Encoding::Utf16Be, 2),
-                [1..=255, 0, 1..=255, 0, ..] => (Encoding::Utf16Le, 0),
-                [0, 1..=255, 0, 1..=255, ..] => (Encoding::Utf16Be, 0),
-                start if start.len() >= 4 || start.contains(&b'\n') || self.is_over => {
-                    (Encoding::Bytes, 0)
-                }
-                _ => return None,
-            };
-            self.rest.advance(mark);
-            self.encoding = Some(encoding);
+    /// Chooses the encoding by the byte order mark, and removes the mark.
+    fn choose_encoding(&mut self) -> Result<(), Cause> {
+        let start = self.rest.split();
+        // Chat messages may hold any bytes, so nothing later would reject such a text.
+        if let [1..=255, 0, 1..=255, 0, ..] | [0, 1..=255, 0, 1..=255, ..] = *start {
+            self.input = Input::Rejected;
+            return Err(Cause::UnmarkedUtf16);
         }
-        self.encoding
-    }
-
-    /// Returns the position after the first line end in `rest`.
-    fn first_end(&mut self, encoding: Encoding) -> Option<usize> {
-        let (wanted, all) = (encoding.unit(self.end), &self.rest[self.searched..]);
-        let width = wanted.len();
-        match position(all, wanted) {
-            Some(at) => Some(self.searched + (at + 1) * width),
-            None => {
-                self.searched += all.len() / width * width;
-                None
-            }
-        }
-    }
-
-    /// Switches the line end to CR if the first line has a CR and no LF, and returns true if so.
-    fn switch_to_cr(&mut self, encoding: Encoding) -> bool {
-        let cr = encoding.unit(b'\r');
-        let turns = self.line == 1
-            && self.end == b'\n'
-            && !self.is_skipping
-            && position(&self.rest, cr).is_some();
-        if turns {
-            (self.end, self.searched) = (b'\r', 0);
-        }
-        turns
-    }
-
-    /// Removes the first `bytes` bytes from the buffer and decodes them as a line. Returns `None`
-    /// for the end of a line that was already reported as too long.
-    fn take(&mut self, bytes: usize, encoding: Encoding) -> Option<Result<Vec<u8>, Unreadable>> {
-        let raw = self.rest.split_to(bytes);
-        let line = self.line;
-        (self.searched, self.line) = (0, line + 1);
-        if std::mem::take(&mut self.is_skipping) {
-            return None;
-        }
-        let read = if raw.len() > self.max {
-            Err(Cause::TooLong(self.max))
-        } else {
-            encoding.read(&raw).map(|text| with_lf(text, self.end))
+        let (encoding, mark) = Encoding::for_bom(&start).unwrap_or((UTF_8, 0));
+        self.input = match encoding == UTF_8 {
+            true => Input::Bytes,
+            false => Input::Utf16(encoding.new_decoder_without_bom_handling()),
         };
-        Some(read.map_err(|cause| Unreadable { line, cause }))
+        self.feed(&start[mark..]);
+        Ok(())
+    }
+
+    /// Returns the position after the first LF in `rest`.
+    fn first_end(&mut self) -> Option<usize> {
+        let found = memchr::memchr(b'\n', &self.rest[self.searched..]);
+        let end = found.map(|at| self.searched + at + 1);
+        self.searched = end.unwrap_or(self.rest.len());
+        end
+    }
+
+    /// Converts a line, or the start of a line that is too long, to a line that ends in LF alone.
+    fn read(&self, raw: &[u8]) -> Result<Vec<u8>, Cause> {
+        let has_end = raw.ends_with(b"\n");
+        let mut text = raw.strip_suffix(b"\n").unwrap_or(raw);
+        while let Some(shorter) = text.strip_suffix(b"\r") {
+            text = shorter;
+        }
+        // A CR within a line is content, unless the text has no LF at all.
+        if self.line == 1 && !has_end && text.contains(&b'\r') && !text.contains(&0) {
+            return Err(Cause::CrOnly);
+        }
+        if raw.len() > self.max {
+            return Err(Cause::TooLong(self.max));
+        }
+        if matches!(self.input, Input::Utf16(_)) && text.contains(&MALFORMED) {
+            return Err(Cause::NotUtf16);
+        }
+        Ok([text, if has_end { b"\n" } else { b"" }].concat())
     }
 }
 
-/// Returns the index of the first code unit that equals `wanted`.
-fn position(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    match wanted {
-        [wanted] => memchr::memchr(*wanted, text),
-        _ => text.chunks_exact(wanted.len()).position(|unit| unit == wanted),
+/// Appends UTF-16 bytes to `text` as UTF-8, with [`MALFORMED`] for each invalid character.
+fn convert(decoder: &mut Decoder, mut bytes: &[u8], is_last: bool, text: &mut BytesMut) {
+    let mut piece = [0; 1024];
+    loop {
+        let (result, read, written) =
+            decoder.decode_to_utf8_without_replacement(bytes, &mut piece, is_last);
+        text.extend_from_slice(&piece[..written]);
+        bytes = &bytes[read..];
+        match result {
+            DecoderResult::InputEmpty => return,
+            DecoderResult::OutputFull => (),
+            DecoderResult::Malformed(..) => text.put_u8(MALFORMED),
+        }
     }
 }
 
@@ -253,30 +257,32 @@ impl Iterator for Lines {
     type Item = Result<Vec<u8>, Unreadable>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let encoding = self.encoding()?;
-        loop {
-            let end = match self.first_end(encoding) {
-                Some(end) => end,
-                None if self.rest.is_empty() => return None,
-                None if self.is_over || self.rest.len() > self.max => {
-                    if self.switch_to_cr(encoding) {
-                        continue;
-                    }
-                    if !self.is_over {
-                        self.rest.advance(self.searched);
-                        self.searched = 0;
-                        let is_known = std::mem::replace(&mut self.is_skipping, true);
-                        let error = Unreadable { line: self.line, cause: Cause::TooLong(self.max) };
-                        return (!is_known).then_some(Err(error));
-                    }
-                    self.rest.len()
-                }
-                None => return None,
-            };
-            if let Some(line) = self.take(end, encoding) {
-                return Some(line);
+        if matches!(self.input, Input::Undecided) {
+            // A short first line must not wait for the second.
+            if self.rest.len() < 4 && !self.rest.contains(&b'\n') && !self.is_over {
+                return None;
+            }
+            if let Err(cause) = self.choose_encoding() {
+                return Some(Err(Unreadable { line: 1, cause }));
             }
         }
+        while !self.rest.is_empty() {
+            let end = self.first_end();
+            let is_complete = end.is_some() || self.is_over;
+            if !is_complete && self.rest.len() <= self.max {
+                break;
+            }
+            let raw = self.rest.split_to(end.unwrap_or(self.rest.len()));
+            let was_reported = std::mem::replace(&mut self.is_skipping, !is_complete);
+            let line = self.line;
+            let read = self.read(&raw).map_err(|cause| Unreadable { line, cause });
+            self.searched = 0;
+            self.line += usize::from(is_complete);
+            if !was_reported {
+                return Some(read);
+            }
+        }
+        None
     }
 }
 
@@ -340,43 +346,6 @@ impl<R: Read> Iterator for Reader<R> {
     }
 }
 
-impl Encoding {
-    /// Returns the encoded form of a CR or an LF.
-    fn unit(self, char: u8) -> &'static [u8] {
-        match (self, char) {
-            (Encoding::Bytes, b'\r') => b"\r",
-            (Encoding::Bytes, _) => b"\n",
-            (Encoding::Utf16Le, b'\r') => b"\r\0",
-            (Encoding::Utf16Le, _) => b"\n\0",
-            (Encoding::Utf16Be, b'\r') => b"\0\r",
-            (Encoding::Utf16Be, _) => b"\0\n",
-        }
-    }
-
-    fn read(self, bytes: &[u8]) -> Result<Vec<u8>, Cause> {
-        let unit = match self {
-            Encoding::Bytes => return Ok(bytes.to_vec()),
-            Encoding::Utf16Le => u16::from_le_bytes,
-            Encoding::Utf16Be => u16::from_be_bytes,
-        };
-        let (pairs, half) = bytes.as_chunks::<2>();
-        let units = pairs.iter().map(|pair| unit(*pair));
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.ok().filter(|_| half.is_empty()).map(String::into_bytes).ok_or(Cause::NotUtf16)
-    }
-}
-
-/// Replaces the line end, if the line has one, by an LF. CRs in front of the line end are removed.
-fn with_lf(mut line: Vec<u8>, end: u8) -> Vec<u8> {
-    let has_end = line.last() == Some(&end);
-    line.truncate(line.len() - usize::from(has_end));
-    while line.last() == Some(&b'\r') {
-        line.pop();
-    }
-    line.extend(has_end.then_some(b'\n'));
-    line
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -398,12 +367,8 @@ mod tests {
             ("UTF-8 with a mark", with_mark(b"\xef\xbb\xbf", text.into())),
             ("CR LF", crlf.clone().into()),
             ("CR CR LF", text.replace('\n', "\r\r\n").into()),
-            ("CR", text.replace('\n', "\r").into()),
             ("UTF-16 LE with a mark", with_mark(b"\xff\xfe", utf16(&crlf, le))),
             ("UTF-16 BE with a mark", with_mark(b"\xfe\xff", utf16(&crlf, be))),
-            ("UTF-16 LE", utf16(text, le)),
-            ("UTF-16 BE", utf16(text, be)),
-            ("UTF-16 LE with CR", with_mark(b"\xff\xfe", utf16(&text.replace('\n', "\r"), le))),
         ]
     }
 
@@ -416,6 +381,33 @@ mod tests {
                 assert_eq!(decode(&saved).as_deref(), Ok(text), "{name}");
             }
         }
+    }
+
+    /// Fails if such a text is passed on as messages, in whole or after its first line.
+    #[test]
+    fn unmarked_utf16_and_cr_line_endings_are_rejected() {
+        let (text, le) = ("ab\ncd\n", u16::to_le_bytes);
+        let cases = [
+            (utf16(text, le), Cause::UnmarkedUtf16),
+            (utf16(text, u16::to_be_bytes), Cause::UnmarkedUtf16),
+            (b"ab\rcd\r".into(), Cause::CrOnly),
+            (b"ab\rcd\r".repeat(PIECE_BYTES), Cause::CrOnly),
+            (with_mark(b"\xff\xfe", utf16("ab\rcd", le)), Cause::CrOnly),
+        ];
+        for (file, cause) in cases {
+            let error = Unreadable { line: 1, cause };
+            assert_eq!(decode(&file), Err(error.clone()));
+            let lines = Reader::new(&file[..], 100).map(|line| line.map_err(|it| it.to_string()));
+            assert_eq!(lines.collect::<Vec<_>>(), [Err(error.to_string())]);
+        }
+    }
+
+    /// Fails if an invalid character is replaced, or hides the LF or the line after it.
+    #[test]
+    fn invalid_utf16_affects_only_its_line() {
+        let file = b"\xff\xfea\0\x01\xd8\n\0b\0\n\0";
+        let lines: Vec<_> = Reader::new(&file[..], 100).map(Result::ok).collect();
+        assert_eq!(lines, [None, Some(b"b\n".to_vec())]);
     }
 
     /// Fails if the encoding is chosen before its mark is complete, or if a line is held back until
@@ -491,7 +483,7 @@ mod tests {
                 |text: &str| if wide { utf16(text, u16::to_le_bytes) } else { text.into() };
             let mut lines = Lines::new(1000);
             let mut found = Vec::new();
-            lines.feed(&encode("ab\n"));
+            lines.feed(&encode("\u{feff}ab\n"));
             for _ in 0..1001 {
                 lines.feed(&encode("0123456789"));
                 found.extend(lines.by_ref());

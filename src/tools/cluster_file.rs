@@ -52,7 +52,7 @@ pub(crate) fn update(
     let after = cluster::revise(&before, &present.cluster, present.configuration());
     let mut after = after.map_err(unrevisable)?;
     if let Some(id) = id {
-        after = cluster::with_id(&after, &id.to_string());
+        after = cluster::with_id(&after, &id.to_string()).map_err(unrevisable)?;
     }
     if path.exists() && before == after {
         return Ok(false);

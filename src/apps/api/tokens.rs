@@ -212,7 +212,6 @@ mod tests {
         let files = [
             clean.into(),
             clean.repeat(2).into(),
-            clean.replace('\n', "\r").into(),
             format!("\u{feff}{}", clean.replace('\n', " \r\n\u{feff}")).into(),
             "# NAME SECRET\n\n  zoë\ts#1=  # cron\nbob\u{a0}s2 READ".into(),
             utf16.collect::<Vec<u8>>(),

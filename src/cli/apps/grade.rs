@@ -454,7 +454,7 @@ mod tests {
         save("a.test", b"\xef\xbb\xbfstart 1 1\r\nallClear\r\n").expect("writes");
         save("a.sol", b"0 0: caf\xe9\r\n").expect("writes");
         save("B.TEST", b"\xff\xfes\0 \x001\0").expect("writes");
-        save("B.SOL", b"x\rz\r").expect("writes");
+        save("B.SOL", b"x\r\nz\r\n").expect("writes");
         save("notes.txt", b"").expect("writes");
         let found = cases(&[folder.path().into()], "").expect("cases");
         let found: Vec<_> = found.iter().map(|it| (&*it.name, &*it.input, &*it.expected)).collect();

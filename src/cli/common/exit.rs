@@ -17,6 +17,7 @@ use crate::storage::disk::{access, verdict};
 use crate::storage::wal;
 use crate::text::advised::Advised;
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
+use crate::text::terminal::harmless;
 use crate::tools::local;
 
 /// The table of exit statuses in `--help`.
@@ -104,8 +105,9 @@ pub struct Failure {
     advice: Vec<Advice>,
 }
 
+/// Joins the lines of a message, and escapes the control characters of the values that it quotes.
 fn one_line(text: impl fmt::Display) -> String {
-    text.to_string().replace('\n', " ")
+    harmless(text.to_string().replace('\n', " ").as_bytes())
 }
 
 impl Failure {

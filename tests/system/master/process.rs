@@ -321,7 +321,7 @@ fn saved() -> Result<(), Failed> {
         ("a byte order mark", format!("\u{feff}{script}").into_bytes()),
         ("UTF-16 LE", utf16(u16::to_le_bytes)),
         ("UTF-16 BE", utf16(u16::to_be_bytes)),
-        ("CR", script.replace('\n', "\r").into_bytes()),
+        ("CRLF", script.replace('\n', "\r\n").into_bytes()),
     ];
     for (name, saved) in variants {
         let finished = master::script(&saved, TIMEOUT)?;
@@ -383,6 +383,8 @@ fn no_script() -> Result<(), Failed> {
     for (bytes, why) in [
         (&b"PK\x03\x04\x14\0\0\0"[..], "line 1: found a NUL byte"),
         (b"\xff\xfes\0\n\0t", "line 2: incomplete UTF-16 character"),
+        (b"s\0t\0a\0r\0t\0\n\0", "line 1: the text looks like UTF-16 without a byte order mark"),
+        (b"start 1 1\rallClear\r", "line 1: the lines end in CR alone"),
     ] {
         let finished = Master::start(data.path())?.finish(bytes, TIMEOUT)?;
         let errors = String::from_utf8_lossy(&finished.errors);
