@@ -39,7 +39,7 @@ const MESSAGE_BYTES: u64 = 20_000;
 const FAST: u64 = 40_000_000;
 
 /// The flags with which the others trim what the follower has missed.
-const SHORT_LOG: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=0"];
+const SHORT_LOG: [&str; 2] = ["--snapshot-every=50", "--margin-slots=0"];
 
 /// One row of the table.
 struct Case {

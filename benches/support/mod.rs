@@ -69,6 +69,7 @@ pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
         keep: false,
         program: program(),
         allow_faults: false,
+        commit: Default::default(),
         log: "warn".to_owned(),
     })?;
     cluster.set_flags(flags);

@@ -50,8 +50,6 @@ fn flags_in_messages_are_known() {
     each_command(&Cli::command(), &mut |command| {
         for argument in command.get_arguments() {
             known.extend(argument.get_long().map(str::to_owned));
-            // Command lines for child processes use the flag names of release 0.1.0, now aliases.
-            known.extend(argument.get_all_aliases().into_iter().flatten().map(str::to_owned));
         }
     });
     known.extend(["help", "version"].map(str::to_owned));

@@ -17,8 +17,9 @@ use serde_json::Value;
 use super::{Error, program, refuted};
 use crate::apps::master::counted;
 use crate::paxos::{NodeId, Slot};
+use crate::storage::wal::CommitMode;
 use crate::tools::load::storm::{Acknowledgement, Storm};
-use crate::tools::local::local_cluster::{COMMIT_FLAG, NO_RESERVE_FLAG};
+use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::{LocalCluster, Pause};
 use crate::wire::drop::Loss;
 
@@ -284,10 +285,14 @@ pub(super) fn names(nodes: &[NodeId]) -> String {
 }
 
 /// Explains the cluster and its clients to a reader who knows nothing of the project.
-pub(super) fn print_introduction(out: &mut dyn Write, nodes: u16) -> Result<(), Error> {
-    let log = match COMMIT_FLAG.get().copied().flatten() {
-        Some(_) => "its write-ahead log in sled (an embedded database)",
-        None => "its write-ahead log",
+pub(super) fn print_introduction(
+    out: &mut dyn Write,
+    nodes: u16,
+    commit: CommitMode,
+) -> Result<(), Error> {
+    let log = match commit {
+        CommitMode::Sled => "its write-ahead log in sled (an embedded database)",
+        CommitMode::Tail => "its write-ahead log",
     };
     writeln!(
         out,

@@ -1,7 +1,6 @@
 //! The demonstration of durability: whichever replicas are killed, no acknowledged message is lost.
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::harness::{DemoHarness, names, print_introduction, wait_for_leader};
@@ -12,12 +11,8 @@ use crate::wire::drop::Loss;
 /// The options of the kill demo.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The parent directory of the run's folder.
-    pub data: PathBuf,
-    /// Whether to keep the folder.
-    pub keep: bool,
-    /// The path of this crate's binary.
-    pub program: PathBuf,
+    /// The options that all demos have.
+    pub common: super::Options,
     /// The seed that selects the replicas for the random kills.
     pub seed: u64,
     /// The number of random kills after the planned ones.
@@ -38,16 +33,15 @@ const OUTAGE: Duration = Duration::from_secs(1);
 ///
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let Options { data, keep, program, .. } = options.clone();
-    let common = super::Options { data, keep, program };
+    let common = &options.common;
     let cluster = LocalCluster::format(common.local(NODES))?;
-    print_introduction(out, NODES)?;
+    print_introduction(out, NODES, common.commit)?;
     writeln!(
         out,
         "This demo shows recovery from process crashes. For power failures, see `demo power`."
     )?;
     let mut harness =
-        DemoHarness::open(cluster, &options.program, Vec::new(), Loss::default(), out).await?;
+        DemoHarness::open(cluster, &common.program, Vec::new(), Loss::default(), out).await?;
     kill_the_leader(&mut harness).await?;
     kill_a_majority(&mut harness).await?;
     kill_all(&mut harness).await?;
@@ -59,7 +53,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     for _ in 0..kills {
         kill_some(&mut harness, &mut rng).await?;
     }
-    final_check::run(harness, &common, final_check::Table::Shown).await
+    final_check::run(harness, common, final_check::Table::Shown).await
 }
 
 async fn kill_the_leader(harness: &mut DemoHarness<'_>) -> Result<(), Error> {

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -57,16 +56,6 @@ const MOMENTS_MAX: usize = 500;
 
 /// Maximum write buffer per browser tab. The first message to a tab holds the whole recording.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
-
-/// A button on the page. Wraps [`Press`], a released enum that cannot get new variants.
-#[derive(Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Button {
-    /// Stops the load, and sends a single line.
-    SendOne,
-    #[serde(untagged)]
-    Press(Press),
-}
 
 /// The running cluster, and the state that the page displays.
 struct Live<'o> {
@@ -136,10 +125,7 @@ pub async fn play(
     loop {
         tokio::select! {
             () = &mut interrupted => break,
-            Some(button) = presses.recv() => match button {
-                Button::SendOne => live.send_one(),
-                Button::Press(press) => live.on_press(press).await?,
-            },
+            Some(press) = presses.recv() => live.on_press(press).await?,
             _ = ticker.tick() => live.refresh().await,
         }
     }
@@ -155,7 +141,7 @@ fn serve(
     listener: TcpListener,
     key: Option<ButtonKey>,
     feed: Arc<Feed>,
-    presses: mpsc::UnboundedSender<Button>,
+    presses: mpsc::UnboundedSender<Press>,
     ending: CancellationToken,
 ) -> io::Result<JoinHandle<()>> {
     listener.set_nonblocking(true)?;
@@ -297,6 +283,7 @@ impl<'o> Live<'o> {
                 self.announce(fault_or_recovery(is_lossy), format!("The nodes {what} messages."));
             }
             Press::Rate(rate) => self.set_rate(rate.min(1000)),
+            Press::SendOne => self.send_one(),
             Press::Check => {
                 self.kill(&all, "You killed");
                 self.check();

@@ -32,7 +32,7 @@ const DISK_STATUS: i32 = 74;
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
     let cluster = LocalCluster::format(options.local(NODES))?;
-    print_introduction(out, NODES)?;
+    print_introduction(out, NODES, options.commit)?;
     let flags = vec![damaged_disks::FLAG.to_owned()];
     let mut harness =
         DemoHarness::open(cluster, &options.program, flags, Loss::default(), out).await?;

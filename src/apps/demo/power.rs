@@ -58,7 +58,7 @@ struct PowerDemo<'d> {
 
 impl PowerDemo<'_> {
     async fn run(&self, seed: u64, out: &mut dyn Write) -> Result<(), Error> {
-        print_introduction(out, NODES)?;
+        print_introduction(out, NODES, self.options.commit)?;
         writeln!(
             out,
             "The demo copies each file when a node fsyncs it. A power failure restores these \

@@ -24,6 +24,7 @@ pub(crate) use recorder::counted;
 pub use room::Error;
 pub(crate) use streams::{Script, stdout_closed, termination_signal};
 
+use crate::storage::wal::CommitMode;
 use crate::text::{Cause, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 use crate::tools::local::journal::Journal;
@@ -40,13 +41,18 @@ pub struct Options {
     pub keep: bool,
     /// The path of this crate's binary.
     pub program: PathBuf,
+    /// The storage backend of the nodes' write-ahead logs.
+    pub commit: CommitMode,
     /// The log filter of nodes and clients. The logs go into the run's folder.
     pub log: String,
 }
 
-/// Executes the commands on standard input. Returns when the input ends, standard output is closed,
+/// Executes the commands of a script. Returns when the script ends, standard output is closed,
 /// or a termination signal arrives. On return, all child processes have exited, and the run's
 /// folder is removed unless `options.keep` is set.
+///
+/// If `is_verbose` is set, each ignored line is reported on standard error. The journal is complete
+/// on return, also after an error or a signal.
 ///
 /// Must run in a tokio runtime on the main thread, because child processes die with the thread that
 /// started them.
@@ -55,13 +61,7 @@ pub struct Options {
 ///
 /// If the cluster cannot be started, a server or a client exits unexpectedly, a message is
 /// rejected, or the commands are not text (a system error of the kind `InvalidData`).
-pub async fn run(options: &Options) -> Result<(), Error> {
-    run_with(options, Script::stdin(), false, None).await
-}
-
-/// Like [`run`], for any script. If `is_verbose` is set, each ignored line is reported on standard
-/// error. The journal is complete on return, also after an error or a signal.
-pub(crate) async fn run_with(
+pub(crate) async fn run(
     options: &Options,
     script: Script,
     is_verbose: bool,

@@ -106,6 +106,7 @@ impl Room {
             keep: options.keep,
             program: options.program.clone(),
             allow_faults: true,
+            commit: options.commit,
             log: options.log.clone(),
         };
         let election = ELECTION_DEFAULT * u32::from((nodes / SERVERS_PER_TIMEOUT).max(1));

@@ -10,7 +10,6 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use axum::response::Html;
 use axum::routing::get;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
@@ -72,6 +71,8 @@ pub enum Press {
     Lose(bool),
     /// The number of lines that the clients send in a second.
     Rate(u32),
+    /// Stops the load, and sends a single line.
+    SendOne,
     /// Kills all nodes, reads their disks, and starts them again.
     Check,
 }
@@ -240,18 +241,12 @@ pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -
         && [header::HOST, header::ORIGIN].iter().filter_map(|it| headers.get(it)).all(is_direct)
 }
 
-/// Serves a tab until it closes. Only a browser on this machine may press buttons.
-pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::UnboundedSender<Press>) {
-    let may_press = is_here(tab.from.ip(), own);
-    serve_tab(tab, feed, presses, may_press, None).await;
-}
-
 /// Serves a tab until it closes. Unless it `may_press`, the tab's commands are ignored until it
 /// presents the `key`.
-pub(crate) async fn serve_tab<Command: DeserializeOwned>(
+pub(crate) async fn serve_tab(
     tab: Tab,
     feed: Arc<Feed>,
-    commands: mpsc::UnboundedSender<Command>,
+    commands: mpsc::UnboundedSender<Press>,
     mut may_press: bool,
     key: Option<ButtonKey>,
 ) {

@@ -25,8 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// --set-back resets log time to the majority's current time. Open polls and keys keep their
 /// remaining time, and no history is truncated because of the wrong time. Existing messages keep
-/// their timestamps. Correct the members' clocks first. Every member must run release 0.4.0 or
-/// later, and cannot be downgraded to an earlier release afterward.
+/// their timestamps. Correct the members' clocks first.
 ///
 /// If the cluster uses TLS, --set-back requires a client name that is listed under `admins` in the
 /// cluster file.
@@ -52,8 +51,7 @@ async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> 
     let identity = ClusterIdentity::of(cluster);
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(unanswered::no_leader)?;
-    let unknown = "timed out waiting for a majority of the members to report their system time \
-                   (members older than release 0.4.0 do not report it)";
+    let unknown = "timed out waiting for a majority of the members to report their system time";
     let before = wait_until(&mut leader, |_| true, unknown).await?;
     if !sets_back {
         return Ok(describe(&before));

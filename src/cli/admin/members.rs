@@ -45,7 +45,7 @@ pub(crate) struct MembersArgs {
     #[arg(long, env = "INDELIBLE_WRITE", value_name = "FILE", conflicts_with = "json")]
     write: Option<PathBuf>,
     /// Also write the cluster ID to the file, so that nodes and clients that use the file reject
-    /// any other cluster. Releases before 0.6.0 cannot read such a file
+    /// any other cluster
     #[arg(long, env = "INDELIBLE_WITH_ID", requires = "write")]
     with_id: bool,
     /// Print the result as one JSON object
@@ -106,8 +106,7 @@ async fn settled_id(Present { cluster, .. }: &Present) -> Result<ClusterId, Fail
     let answers = admin::ask_all(cluster, &cluster.nodes, ID_TIMEOUT, admin::status).await;
     let id = answers.iter().flatten().find_map(|(probe, _)| probe.affiliation().id.settled());
     let line = "the cluster has no ID yet, so nothing was written. Usually, not all members are up \
-                yet: an ID is assigned once all members are running at the same time. If they are, \
-                check that none of them runs a release older than 0.5.0";
+                yet: an ID is assigned once all members are running at the same time";
     id.ok_or_else(|| Failure::new(Status::Unavailable, line))
 }
 

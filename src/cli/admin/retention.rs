@@ -32,7 +32,7 @@ use crate::wire::retention::{History, RetentionHold, RetentionReport};
 /// clocks did not confirm. The command reports such a pause, and --resume ends it.
 ///
 /// Exits with status 69 if no leader responds, 77 if the client is not an admin, and 78 if the
-/// service keeps all its history or a member needs an upgrade.
+/// service keeps all its history.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -161,10 +161,7 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
         leader.ask(Some(&order), false).await?;
         let sent = Instant::now();
         let mut kept = leader.kept().await?;
-        // Beside members of release 0.4.0, a cut by age follows the policy in a later slot.
-        while !(is_decided(&kept) && kept.history.first >= planned.first)
-            && sent.elapsed() < REPEAT_INTERVAL
-        {
+        while !is_decided(&kept) && sent.elapsed() < REPEAT_INTERVAL {
             sleep(POLL_INTERVAL).await;
             kept = leader.kept().await?;
         }

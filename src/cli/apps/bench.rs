@@ -13,6 +13,7 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
 use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
+use crate::storage::wal::CommitMode;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, LocalCluster};
@@ -112,6 +113,7 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         keep: false,
         program: super::program()?,
         allow_faults: false,
+        commit: CommitMode::default(),
         log: "warn".to_owned(),
     };
     let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);

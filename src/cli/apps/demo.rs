@@ -11,39 +11,21 @@ use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, power, views}
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::volume;
 use crate::cli::node::local::commit::CommitArgs;
+use crate::storage::wal::CommitMode;
 use crate::tools::blocking::Blocking;
-use crate::tools::local::local_cluster::COMMIT_FLAG;
 
 /// Run a demo in which nodes on this machine fail and recover.
 #[derive(clap::Args)]
 pub(crate) struct DemoCommand {
     #[command(subcommand)]
-    pub(crate) demo: Demo,
+    play: Play,
     #[command(flatten)]
     commit: CommitArgs,
 }
 
-// `Play` is a released enum, so newer demos are listed here.
+// A doc comment on a variant would replace the longer help on its argument struct.
 #[derive(Subcommand)]
-pub(crate) enum Demo {
-    #[command(flatten)]
-    Released(Play),
-    #[command(about = "Cut the power while clients write, so that all unsynced data is lost")]
-    Power(PowerArgs),
-}
-
-/// Run a demo in which nodes on this machine fail and recover.
-#[derive(clap::Args, Clone, Debug)]
-pub struct DemoArgs {
-    /// Demo to run
-    #[command(subcommand)]
-    pub play: Play,
-}
-
-/// The demonstrations.
-#[derive(Subcommand, Clone, Debug)]
-#[allow(missing_docs, reason = "a doc comment would hide the help that stands at the arguments")]
-pub enum Play {
+enum Play {
     #[command(about = "Kill the leader, then a majority, then all nodes while clients write")]
     Kill(KillArgs),
     #[command(about = "Watch five nodes in a browser and inject faults")]
@@ -56,18 +38,20 @@ pub enum Play {
     Poll(PollPlayArgs),
     #[command(about = "Walk through leader changes (view changes) step by step")]
     Views(ViewsArgs),
+    #[command(about = "Cut the power while clients write, so that all unsynced data is lost")]
+    Power(PowerArgs),
 }
 
-/// Flags for the directory of a demo.
+/// Flags for the directory of a demo or a master run.
 #[derive(clap::Args, Clone, Debug)]
-pub struct PlaceArgs {
+pub(super) struct PlaceArgs {
     /// Directory for the nodes' data and logs. Each run gets its own subdirectory. Falls back to
     /// the system's temporary directory if not writable
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
-    pub data: PathBuf,
+    pub(super) data: PathBuf,
     /// Keep the nodes' data and logs instead of removing them on exit
     #[arg(long, env = "INDELIBLE_KEEP")]
-    pub keep: bool,
+    pub(super) keep: bool,
 }
 
 /// Kill the leader, then a majority, then all nodes while clients write.
@@ -76,16 +60,15 @@ pub struct PlaceArgs {
 /// restarts them. At the end, it reads every disk and checks that each acknowledged message is
 /// stored on a majority. Exits with status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
-pub struct KillArgs {
-    /// Flags for the run's directory
+struct KillArgs {
     #[command(flatten)]
-    pub place: PlaceArgs,
+    place: PlaceArgs,
     /// Seed for choosing which nodes to kill [default: random]
     #[arg(long, env = "INDELIBLE_SEED")]
-    pub seed: Option<u64>,
+    seed: Option<u64>,
     /// Number of additional rounds that kill random nodes, after the scripted failures
     #[arg(long, env = "INDELIBLE_KILLS", default_value_t = 5)]
-    pub kills: u32,
+    kills: u32,
 }
 
 /// Cut the power while clients write, so that all unsynced data is lost.
@@ -98,7 +81,7 @@ pub struct KillArgs {
 /// The demo does not need root, but it needs seccomp user notification (Linux 5.5 or later). Exits
 /// with status 69 if that is unavailable, and with status 70 after any other failure.
 #[derive(clap::Args)]
-pub(crate) struct PowerArgs {
+struct PowerArgs {
     #[command(flatten)]
     place: PlaceArgs,
     /// Seed for choosing which followers lose power together with the leader [default: random]
@@ -114,10 +97,9 @@ pub(crate) struct PowerArgs {
 /// other's locks, and the request that would complete the cycle is rejected. The demo then audits
 /// the disks. Exits with status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
-pub struct LockPlayArgs {
-    /// Flags for the run's directory
+struct LockPlayArgs {
     #[command(flatten)]
-    pub place: PlaceArgs,
+    place: PlaceArgs,
 }
 
 /// Watch five nodes in a browser and inject faults.
@@ -130,14 +112,13 @@ pub struct LockPlayArgs {
 /// With --listen 0.0.0.0:7090, other people can watch from their own machines. The buttons are
 /// available only in a browser on this machine, or through the printed link, which contains a key.
 #[derive(clap::Args, Clone, Debug)]
-pub struct LiveArgs {
-    /// Flags for the run's directory
+struct LiveArgs {
     #[command(flatten)]
-    pub place: PlaceArgs,
+    place: PlaceArgs,
     /// Address on which to serve the demo's web page
     #[arg(long, env = "INDELIBLE_DEMO_LISTEN", value_name = "IP:PORT")]
     #[arg(default_value = "127.0.0.1:7090")]
-    pub listen: SocketAddr,
+    listen: SocketAddr,
 }
 
 /// Corrupt every disk, erase the leader's disk, and recover.
@@ -151,10 +132,9 @@ pub struct LiveArgs {
 /// its disk detects this and exits. At the end, the demo audits the disks. Exits with status 70 if
 /// a check fails.
 #[derive(clap::Args, Clone, Debug)]
-pub struct LostDiskArgs {
-    /// Flags for the run's directory
+struct LostDiskArgs {
     #[command(flatten)]
-    pub place: PlaceArgs,
+    place: PlaceArgs,
 }
 
 /// Kill the primary server and a client while a poll is open.
@@ -165,10 +145,9 @@ pub struct LostDiskArgs {
 /// results files, and audits the disks. Takes less than a minute. Exits with status 70 if a check
 /// fails.
 #[derive(clap::Args, Clone, Debug)]
-pub struct PollPlayArgs {
-    /// Flags for the run's directory
+struct PollPlayArgs {
     #[command(flatten)]
-    pub place: PlaceArgs,
+    place: PlaceArgs,
 }
 
 /// Walk through view changes, in which a new primary takes over, step by step.
@@ -191,46 +170,64 @@ Steps:
 Examples:
   indelible demo views
   indelible demo views --f 3 --step in-a-row --step at-once")]
-pub struct ViewsArgs {
-    /// Flags for the run's directory
+struct ViewsArgs {
     #[command(flatten)]
-    pub place: PlaceArgs,
+    place: PlaceArgs,
     /// Number of simultaneous failures to tolerate, from 1 to 31. The cluster has 2f+1 nodes
     #[arg(long, env = "INDELIBLE_F", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=31))]
-    pub f: u16,
+    f: u16,
     /// Run only this step. Repeat the flag to run several steps
     #[arg(long, env = "INDELIBLE_STEP", value_name = "NAME", value_delimiter = ',')]
-    pub step: Vec<String>,
+    step: Vec<String>,
     /// Seed for choosing which network messages to drop [default: random]
     #[arg(long, env = "INDELIBLE_SEED")]
-    pub seed: Option<u64>,
+    seed: Option<u64>,
 }
 
-pub(crate) fn run(DemoCommand { demo, commit }: DemoCommand) -> Result<(), Failure> {
-    let is_sled_default = matches!(demo, Demo::Released(Play::Kill(_)) | Demo::Power(_));
-    COMMIT_FLAG.get_or_init(|| commit.node_flag(is_sled_default));
-    match demo {
-        Demo::Released(released) => run_released(released),
-        Demo::Power(args) => run_power(args),
-    }
+pub(crate) fn run(DemoCommand { play, commit }: DemoCommand) -> Result<(), Failure> {
+    let options = |PlaceArgs { data, keep }, default| {
+        if keep {
+            volume::warn_if_outside(&data);
+        }
+        let commit = commit.mode_or(default);
+        program().map(|program| demo::Options { data, keep, program, commit })
+    };
+    let out = &mut io::stdout();
+    let played = match play {
+        Play::Kill(KillArgs { place, seed, kills }) => {
+            let common = options(place, CommitMode::Sled)?;
+            let seed = seed.unwrap_or_else(random_seed);
+            wait_for(kill::play(&kill::Options { common, seed, kills }, out))?
+        }
+        Play::Live(LiveArgs { place, listen }) => {
+            wait_for(live::play(&options(place, CommitMode::Tail)?, listen, out))?
+        }
+        Play::Lock(args) => wait_for(locks::play(&options(args.place, CommitMode::Tail)?, out))?,
+        Play::LostDisk(args) => {
+            wait_for(lost_disk::play(&options(args.place, CommitMode::Tail)?, out))?
+        }
+        Play::Poll(args) => wait_for(polls::play(&options(args.place, CommitMode::Tail)?, out))?,
+        Play::Views(ViewsArgs { place, f, step, seed }) => {
+            let steps = views::steps(&step).map_err(failure)?;
+            let common = options(place, CommitMode::Tail)?;
+            let options = views::Options { common, f, seed: seed.unwrap_or_else(random_seed) };
+            wait_for(views::play(&options, &steps, &mut views::Loopback, out))?
+        }
+        Play::Power(PowerArgs { place, seed }) => {
+            return run_power(&options(place, CommitMode::Sled)?, seed.unwrap_or_else(random_seed));
+        }
+    };
+    played.map_err(failure)
 }
 
-fn run_power(PowerArgs { place, seed }: PowerArgs) -> Result<(), Failure> {
+fn run_power(options: &demo::Options, seed: u64) -> Result<(), Failure> {
     let disks = power::Disks::attach().map_err(|error| match error {
         power::SetupError::Unsupported(_) => Failure::new(Status::Unavailable, error)
             .and("The demo did not run, so it shows nothing"),
         power::SetupError::System(_) => Failure::new(Status::Internal, error),
     })?;
-    if place.keep {
-        volume::warn_if_outside(&place.data);
-    }
-    let options = demo::Options { data: place.data, keep: place.keep, program: program()? };
-    let seed = seed.unwrap_or_else(random_seed);
-    let mut out = io::stdout();
-    let tasks = tokio::task::LocalSet::new();
-    let run = tasks.run_until(power::play(&options, seed, &disks, &mut out));
-    crate::cli::runtime()?.wait_for(run).map_err(|error| match error {
+    wait_for(power::play(options, seed, &disks, &mut io::stdout()))?.map_err(|error| match error {
         demo::Error::System(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             Failure::system(&error)
         }
@@ -239,44 +236,20 @@ fn run_power(PowerArgs { place, seed }: PowerArgs) -> Result<(), Failure> {
     })
 }
 
-fn run_released(released: Play) -> Result<(), Failure> {
-    let (Play::Kill(KillArgs { place, .. })
-    | Play::Live(LiveArgs { place, .. })
-    | Play::Lock(LockPlayArgs { place })
-    | Play::LostDisk(LostDiskArgs { place })
-    | Play::Poll(PollPlayArgs { place })
-    | Play::Views(ViewsArgs { place, .. })) = &released;
-    if place.keep {
-        volume::warn_if_outside(&place.data);
-    }
-    let (runtime, program) = (crate::cli::runtime()?, program()?);
+/// Runs a demo on this thread, where it may spawn local tasks.
+fn wait_for<T>(demo: impl Future<Output = T>) -> Result<T, Failure> {
+    let runtime = crate::cli::runtime()?;
     let tasks = tokio::task::LocalSet::new();
-    runtime.wait_for(tasks.run_until(play(released, program))).map_err(|error| match error {
+    Ok(runtime.wait_for(tasks.run_until(demo)))
+}
+
+fn failure(error: demo::Error) -> Failure {
+    match error {
         demo::Error::Rig(error) => Failure::from(error),
         demo::Error::System(error) => Failure::system(&error),
         demo::Error::Refuted(_) => Failure::new(Status::Internal, error),
         demo::Error::Listen(..) => Failure::new(Status::Unavailable, error),
         demo::Error::NoStep(_) => Failure::new(Status::Usage, error),
-    })
-}
-
-async fn play(play: Play, program: PathBuf) -> Result<(), demo::Error> {
-    let options = |PlaceArgs { data, keep }, program| demo::Options { data, keep, program };
-    let out = &mut io::stdout();
-    match play {
-        Play::Kill(KillArgs { place: PlaceArgs { data, keep }, seed, kills }) => {
-            let seed = seed.unwrap_or_else(random_seed);
-            kill::play(&kill::Options { data, keep, program, seed, kills }, out).await
-        }
-        Play::Live(args) => live::play(&options(args.place, program), args.listen, out).await,
-        Play::Lock(args) => locks::play(&options(args.place, program), out).await,
-        Play::LostDisk(args) => lost_disk::play(&options(args.place, program), out).await,
-        Play::Poll(args) => polls::play(&options(args.place, program), out).await,
-        Play::Views(ViewsArgs { place: PlaceArgs { data, keep }, f, step, seed }) => {
-            let (steps, seed) = (views::steps(&step)?, seed.unwrap_or_else(random_seed));
-            let options = views::Options { data, keep, program, f, seed };
-            views::play(&options, &steps, &mut views::Loopback, out).await
-        }
     }
 }
 

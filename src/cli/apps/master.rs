@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
+use super::demo::PlaceArgs;
 use super::program;
 use super::replay::RunPage;
 use crate::apps::master::{self, Script};
@@ -15,10 +16,10 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
 use crate::cli::lock::signals::{ENDING, die_of};
 use crate::cli::node::local::commit::CommitArgs;
+use crate::storage::wal::CommitMode;
 use crate::text::shell;
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::Journal;
-use crate::tools::local::local_cluster::COMMIT_FLAG;
 
 /// Run a test cluster on this machine, controlled by commands from a file or standard input.
 ///
@@ -50,7 +51,7 @@ pub(crate) struct MasterCommand {
     /// File to read commands from [default: standard input]
     script: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) args: MasterArgs,
+    place: PlaceArgs,
     #[command(flatten)]
     commit: CommitArgs,
     /// Write an HTML page that replays this run step by step, even if the run is interrupted with
@@ -58,18 +59,6 @@ pub(crate) struct MasterCommand {
     /// includes the text of the chat messages
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
-}
-
-/// The flags of `master` for the directory of its run.
-#[derive(clap::Args, Clone, Debug)]
-pub struct MasterArgs {
-    /// Directory for the nodes' data and logs. Each run gets its own subdirectory. Falls back to
-    /// the system's temporary directory if not writable
-    #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
-    pub data: PathBuf,
-    /// Keep the nodes' data and logs instead of removing them on exit
-    #[arg(long, env = "INDELIBLE_KEEP")]
-    pub keep: bool,
 }
 
 fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
@@ -100,22 +89,19 @@ fn record_signals() -> io::Result<Arc<AtomicUsize>> {
 
 /// Runs the master, which needs the main thread. `log` is the log filter of its child processes.
 pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
-    let MasterCommand { script, args, commit, replay } = command;
-    COMMIT_FLAG.get_or_init(|| commit.node_flag(true));
+    let MasterCommand { script, place: PlaceArgs { data, keep }, commit, replay } = command;
     let script = open_script(script.as_deref())?;
     let page = replay.as_deref().map(RunPage::check).transpose()?;
     let level = EnvFilter::try_new(&log).ok().and_then(|filter| filter.max_level_hint());
     let least = if io::stderr().is_terminal() { LevelFilter::WARN } else { LevelFilter::INFO };
     let is_verbose = level.is_some_and(|level| level >= least);
-    if args.keep
-        && let Some(warning) = volume::warning(&args.data)
-    {
+    if keep && let Some(warning) = volume::warning(&data) {
         logging::print_warning(&warning);
     }
-    let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
+    let commit = commit.mode_or(CommitMode::Sled);
+    let options = master::Options { data, keep, program: program()?, commit, log };
     let mut journal = Journal::default();
-    let running =
-        master::run_with(&options, script, is_verbose, page.is_some().then_some(&mut journal));
+    let running = master::run(&options, script, is_verbose, page.is_some().then_some(&mut journal));
     let runtime = crate::cli::runtime()?;
     let last_signal = record_signals().map_err(|error| Failure::system(&error))?;
     let done = runtime.wait_for(running);

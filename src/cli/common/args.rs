@@ -5,7 +5,7 @@
 //! Flags override environment variables, even across the two forms: address flags override a
 //! variable that names a file, and the file flag overrides variables with addresses.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -14,7 +14,7 @@ use clap::{Arg, ArgMatches, Command};
 use super::environment::is_given;
 use super::exit::{Failure, Status};
 use super::suggested_flags::SuggestedFlags;
-use super::{given_id, home, name_mismatch};
+use super::{given_id, name_mismatch};
 use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
 use crate::services::table::{self, ServiceSpec};
@@ -51,11 +51,6 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     cluster_name: Option<String>,
-    /// Legacy alias for --cluster-file. When used with -f, --replicas or --peer, it is an alias for
-    /// --cluster-name
-    #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
-    #[arg(hide = true)]
-    cluster: Option<String>,
     #[arg(help = format!(
         "Service that the cluster runs ({}), for use without a cluster file. Defaults to the \
          service that this command requires",
@@ -86,20 +81,13 @@ impl ClusterArgs {
 
     /// Whether to ignore the environment variable of `arg`, because the flags already select the
     /// cluster. Address flags do not override the variables for the cluster's name and service.
-    pub(crate) fn is_overridden_by_flags(
-        command: &Command,
-        arg: &Arg,
-        variable: &OsStr,
-        given: &ArgMatches,
-    ) -> bool {
+    pub(crate) fn is_overridden_by_flags(command: &Command, arg: &Arg, given: &ArgMatches) -> bool {
         let flag = |id: &str| command.get_arguments().find(|it| *it.get_id() == id);
         let has = |id: &str| flag(id).is_some_and(|it| is_given(it, given));
         let by_addresses = has("replicas") || has("peer");
-        let names_file = || given.get_one::<String>("cluster").is_some_and(|it| is_file(it));
-        let by_file = has("cluster_file") || !by_addresses && has("cluster") && names_file();
+        let by_file = has("cluster_file");
         match arg.get_id().as_str() {
             "cluster_file" | "replicas" | "peer" | "faults" => by_file || by_addresses,
-            "cluster" => by_file || by_addresses && variable.to_str().is_some_and(is_file),
             "cluster_name" | "service" => by_file,
             _ => false,
         }
@@ -107,24 +95,21 @@ impl ClusterArgs {
 
     /// The cluster file, if one is given.
     pub(crate) fn file(&self) -> Option<&Path> {
-        self.file_and_name().0
+        self.cluster_file.as_deref()
     }
 
     /// Whether any flag names a cluster.
     pub(crate) fn is_given(&self) -> bool {
-        let by_file = self.cluster_file.is_some() || self.cluster.is_some();
-        by_file || !self.replicas.is_empty() || !self.peer.is_empty()
+        self.cluster_file.is_some() || !self.replicas.is_empty() || !self.peer.is_empty()
     }
 
-    /// Returns these flags for a child process, with an absolute file path. Uses the flag names of
-    /// release 0.1.0, because the binary may have been downgraded since this process started.
+    /// Returns these flags for a child process, with an absolute file path.
     pub(crate) fn to_flags(&self) -> Result<Vec<OsString>, Failure> {
-        let (file, name) = self.file_and_name();
         let mut words = Vec::new();
-        if let Some(path) = file {
+        if let Some(path) = self.file() {
             words.push(flag("--cluster-file=", &absolute(path)?));
         }
-        words.extend(name.map(|name| format!("--cluster={name}").into()));
+        words.extend(self.cluster_name.iter().map(|name| format!("--cluster-name={name}").into()));
         if !self.replicas.is_empty() {
             words.push(format!("--replicas={}", self.replicas.join(",")).into());
         }
@@ -197,18 +182,8 @@ impl ClusterArgs {
         }
     }
 
-    /// Returns the cluster file and the cluster name. The legacy `--cluster` flag may be either.
-    fn file_and_name(&self) -> (Option<&Path>, Option<&str>) {
-        let by_flags = !self.replicas.is_empty() || !self.peer.is_empty();
-        let (file, name) = match &self.cluster {
-            Some(path) if self.cluster_file.is_none() && !by_flags => (Some(Path::new(path)), None),
-            name => (self.cluster_file.as_deref(), name.as_deref()),
-        };
-        (file, self.cluster_name.as_deref().or(name))
-    }
-
     fn named(&self) -> Result<Cluster, Failure> {
-        let (file, name) = self.file_and_name();
+        let (file, name) = (self.file(), self.cluster_name.as_deref());
         let missing = file.filter(|file| !file.exists()).and_then(Path::to_str);
         if let Some(number) = missing.and_then(|word| word.parse::<u16>().ok()) {
             let line = format!(
@@ -267,18 +242,6 @@ impl ClusterArgs {
     }
 }
 
-/// Parses the path of a file or the name of a cluster. Only a path can begin with `~`.
-fn file_or_name(text: &str) -> Result<String, String> {
-    let path = home::expand(text.into())?.into_os_string();
-    path.into_string().map_err(|path| format!("{}: the path is not valid UTF-8", path.display()))
-}
-
-/// Whether the value of `--cluster` is a file, not a name.
-fn is_file(word: &str) -> bool {
-    let is_written_as_one = word.contains('/') || word.ends_with(".toml");
-    is_written_as_one || Cluster::read_with_id(Path::new(word)).is_ok()
-}
-
 /// Parses the value of `--f`, which is easily confused with `-f`.
 pub(crate) fn failures(text: &str) -> Result<u16, &'static str> {
     text.parse()
@@ -318,8 +281,8 @@ mod tests {
         }
     }
 
-    /// Fails if `--cluster` does not accept both names and paths, or if `--f` does not demand an
-    /// exact cluster size. Also fails if an empty list of replicas counts as given.
+    /// Fails if a name is not checked against the file, or if `--f` does not demand an exact
+    /// cluster size. Also fails if an empty list of replicas counts as given.
     #[test]
     fn a_cluster_is_known_by_its_file_or_by_flags_alone() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -329,32 +292,27 @@ mod tests {
         let file = path.display();
         let cases = [
             (format!("-f {file}"), "hall a:1"),
-            (format!("--cluster {file}"), "hall a:1"),
-            (format!("--cluster {file} --f 0"), "hall a:1"),
-            (format!("-f {file} --cluster hall"), "hall a:1"),
-            (format!("-f {file} --cluster room"), "describes cluster \"hall\", not \"room\""),
+            (format!("-f {file} --f 0"), "hall a:1"),
             (format!("-f {file} --cluster-name hall"), "hall a:1"),
-            (
-                format!("--cluster {file} --cluster-name room"),
-                "describes cluster \"hall\", not \"room\"",
-            ),
+            (format!("-f {file} --cluster-name room"), "describes cluster \"hall\", not \"room\""),
             (format!("-f {file} --replicas a:1"), "cannot be used"),
             (format!("-f {file} --peer 0=a:1"), "cannot be used"),
-            (format!("--cluster {file} --f 1"), "--f 1 requires a cluster size of 3"),
+            (format!("-f {file} --f 1"), "--f 1 requires a cluster size of 3"),
             ("--replicas a:1,b:2,c:3".to_owned(), "room a:1 b:2 c:3"),
-            ("--replicas a:1,b:2,c:3 --f 1 --cluster hall".to_owned(), "hall a:1 b:2 c:3"),
+            ("--replicas a:1,b:2,c:3 --f 1 --cluster-name hall".to_owned(), "hall a:1 b:2 c:3"),
             ("--replicas a:1,b:2,c:3 --f 2".to_owned(), "5, but the size of cluster \"room\" is 3"),
             ("--replicas a:1,b:2,c:3 --f 0".to_owned(), "1, but the size of cluster \"room\" is 3"),
             ("--replicas a:1,b:2,c:3,d:4 --f 1".to_owned(), "cluster \"room\" is 4"),
             ("--peer 1=b:2 --peer 0=a:1".to_owned(), "room a:1 b:2"),
-            ("--peer 1=b:2,0=a:1 --cluster hall".to_owned(), "hall a:1 b:2"),
+            ("--peer 1=b:2,0=a:1 --cluster-name hall".to_owned(), "hall a:1 b:2"),
             ("--replicas a:1 --cluster-name hall".to_owned(), "hall a:1"),
             ("--cluster-name hall".to_owned(), "no cluster specified"),
+            ("--replicas a:1 --cluster-name \x1b --f 1".to_owned(), "cluster \"\\u{1b}\" is 1"),
             ("--peer 0=a:1 --replicas a:1".to_owned(), "cannot be used"),
             ("--replicas a:1,a:1".to_owned(), "listed twice"),
             ("--replicas nowhere".to_owned(), "not HOST:PORT"),
             ("--replicas http://a:1".to_owned(), "expected HOST:PORT for each member"),
-            ("--cluster none.toml".to_owned(), "none.toml: No such file"),
+            ("-f none.toml".to_owned(), "none.toml: No such file"),
             ("-f 2 --replicas a:1".to_owned(), "pass --f 2"),
             (String::new(), "no cluster specified"),
         ];

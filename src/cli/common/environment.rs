@@ -74,7 +74,7 @@ fn counts(command: &Command, arg: &Arg, name: &OsStr, given: &ArgMatches) -> boo
     };
     let mut flags = command.get_arguments().filter(|flag| is_given(flag, given));
     let is_excluded = flags.any(|flag| excludes(flag, arg) || excludes(arg, flag));
-    !is_excluded && !ClusterArgs::is_overridden_by_flags(command, arg, &value, given)
+    !is_excluded && !ClusterArgs::is_overridden_by_flags(command, arg, given)
 }
 
 /// Warns if the addresses of `cluster` have overridden a variable with its cluster file, and the

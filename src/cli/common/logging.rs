@@ -247,7 +247,7 @@ pub(crate) fn format() -> Format {
     FORMAT.get().copied().unwrap_or_default()
 }
 
-/// Returns this process's log flags for a child. Omits `--log-format=text`, which 0.1.0 lacks.
+/// Returns this process's log flags for a child.
 pub(crate) fn flags() -> Vec<String> {
     let filter = FILTER.get().map_or("warn", String::as_str);
     let format = (format() == Format::Json).then(|| "--log-format=json".to_owned());

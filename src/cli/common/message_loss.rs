@@ -10,7 +10,7 @@ pub(crate) const FAULTS: &str = "Fault injection (for testing)";
 pub(crate) struct LossArgs {
     /// Drop this fraction (0 to 1) of the messages that this process sends. Connections stay open,
     /// and the protocol retransmits lost messages
-    #[arg(long, alias = "drop", env = "INDELIBLE_DROP", default_value = "0", value_name = "SHARE")]
+    #[arg(long, env = "INDELIBLE_DROP", default_value = "0", value_name = "SHARE")]
     #[arg(value_parser = share, help_heading = FAULTS, hide_short_help = true)]
     drop_messages: f64,
     /// Random seed for choosing which messages to drop. The seed is combined with the node or
@@ -21,11 +21,10 @@ pub(crate) struct LossArgs {
 }
 
 impl LossArgs {
-    /// Returns these flags for a child process. Uses the flag names of release 0.1.0, because the
-    /// binary may have been downgraded since this process started.
+    /// Returns these flags for a child process.
     pub(crate) fn to_flags(self) -> impl Iterator<Item = String> {
         let LossArgs { drop_messages: share, drop_seed: seed } = self;
-        let words = [format!("--drop={share}"), format!("--drop-seed={seed}")];
+        let words = [format!("--drop-messages={share}"), format!("--drop-seed={seed}")];
         words.into_iter().filter(move |_| share > 0.0)
     }
 

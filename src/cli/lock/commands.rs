@@ -12,7 +12,6 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::client::{ClusterIdentity, LinkError};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient};
-use crate::services::lock::markers::is_marker;
 use crate::services::lock::{Answer, Ask, By, Hold, Question, Said, names};
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
@@ -220,8 +219,7 @@ pub(super) async fn list(
         let Answer::List { locks, next } = query(client, output, &list).await? else {
             return Err(output.failed(&Error::Foreign));
         };
-        // A server of release 0.4.0 lists markers with any prefix.
-        for (name, hold, waiting) in locks.iter().filter(|(name, ..)| !is_marker(name)) {
+        for (name, hold, waiting) in &locks {
             let line = format!("{}  {}; {waiting} wait", harmless(name), hold_line(hold, None));
             let mut object = json!({ "lock": text(name), "waiting": waiting });
             object["holder"] = hold_object(hold, None);

@@ -519,7 +519,6 @@ mod tests {
             ("lock show backup", "show"),
             ("lock check backup 7", "check"),
             ("lock break backup --token 7 --reason why", "break"),
-            // Lines of release 0.1.0, which had no such commands.
             ("lock ls -- true", "hold ls"),
             ("lock ls --one -- indelible lock ls", "hold ls"),
             ("lock ls --", "hold ls"),

@@ -12,7 +12,7 @@ pub(super) struct FaultArgs {
     /// Create a gap in the log by skipping this slot. Later slots cannot be executed until the next
     /// elected leader fills the gap. Applies only if this member is the leader when the log reaches
     /// the slot. This flag can be repeated
-    #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
+    #[arg(long, env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     pub(super) leave_slot_empty: Vec<u64>,
     #[command(flatten)]
@@ -20,10 +20,10 @@ pub(super) struct FaultArgs {
 }
 
 impl FaultArgs {
-    /// Returns these flags for a child process, using the flag names of release 0.1.0.
+    /// Returns these flags for a child process.
     pub(super) fn to_flags(&self) -> impl Iterator<Item = String> {
         let allow = self.allow_faults.then(|| "--allow-faults".to_owned());
-        let slots = self.leave_slot_empty.iter().map(|slot| format!("--skip-slot={slot}"));
+        let slots = self.leave_slot_empty.iter().map(|slot| format!("--leave-slot-empty={slot}"));
         allow.into_iter().chain(slots).chain(self.lossy.to_flags())
     }
 }

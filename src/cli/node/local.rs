@@ -32,9 +32,10 @@ use crate::cluster::{Cluster, ELECTION_RANGE, MEMBERS_MAX, Member};
 use crate::paxos::NodeId;
 use crate::server::transport::listener;
 use crate::services::table::{self, ServiceSpec};
-use crate::storage::wal::{Identity, Options, Store};
+use crate::storage::wal::{CommitMode, Identity, Options, Store};
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::{self, Cause, Journal};
+use crate::tools::local::local_cluster::commit_flag;
 use crate::tools::local::process::{Output, Process};
 
 /// Run a whole cluster on this machine.
@@ -382,7 +383,7 @@ impl LocalArgs {
     /// Returns the flags that are the same for all members.
     fn shared_flags(&self) -> impl Iterator<Item = String> {
         let record = self.replay.is_some().then_some(journal::NODE_FLAG);
-        let flags = record.into_iter().chain(self.commit.node_flag(false));
+        let flags = record.into_iter().chain(commit_flag(self.commit.mode_or(CommitMode::Tail)));
         self.faults.to_flags().chain(flags.map(str::to_owned))
     }
 

@@ -26,8 +26,9 @@ use crate::paxos::NodeId;
 use crate::server;
 use crate::services::poll::supervisor;
 use crate::services::table;
-use crate::storage::wal::{self, Identity, Options, Store};
+use crate::storage::wal::{self, CommitMode, Identity, Options, Store};
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
+use crate::tools::local::local_cluster::commit_flag;
 use crate::tools::local::{journal, tied};
 use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
@@ -136,7 +137,7 @@ pub(super) struct RunArgs {
     record_for_replay: bool,
     /// Log compaction: take a snapshot after every SLOTS executed slots, and drop older slots from
     /// the log. Use the same value on all members
-    #[arg(long, alias = "snapshot-slots", env = "INDELIBLE_SNAPSHOT_SLOTS", value_name = "SLOTS")]
+    #[arg(long, env = "INDELIBLE_SNAPSHOT_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
@@ -160,8 +161,8 @@ pub(super) struct RunArgs {
     /// Maximum number of log slots kept by a witness (a member that votes but does not execute
     /// commands). A witness's log grows while a replica is down. When the log exceeds this limit or
     /// --log-bytes, the witness copies a snapshot from a running replica and compacts its log
-    #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
-    #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
+    #[arg(long, env = "INDELIBLE_WITNESS_LOG_SLOTS", value_name = "SLOTS")]
+    #[arg(default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
     /// Storage backend for the write-ahead log. Writes are always fsynced before they are
     /// acknowledged. This setting can be changed at any restart, and may differ between members
@@ -194,6 +195,15 @@ enum Commit {
     /// Write log records directly to the sled database, so that it always contains the whole log.
     /// Slower than `--commit tail`
     Sled,
+}
+
+impl Commit {
+    fn mode(self) -> CommitMode {
+        match self {
+            Commit::Tail => CommitMode::Tail,
+            Commit::Sled => CommitMode::Sled,
+        }
+    }
 }
 
 impl BallastArgs {
@@ -314,14 +324,13 @@ fn retry_if_early(failure: Failure) -> Failure {
 impl RunArgs {
     /// Returns the options of the supervisor, which runs beside each replica of a poll service.
     fn supervisor_options(&self, own: &Own<'_>) -> Result<Option<supervisor::Options>, Failure> {
-        // Use the flag names of release 0.1.0, because the binary may be downgraded meanwhile.
         let (snapshot, margin) = (self.snapshot_every, self.margin_slots);
         let mut run = vec![
-            format!("--snapshot-slots={snapshot}").into(),
+            format!("--snapshot-every={snapshot}").into(),
             format!("--margin-slots={margin}").into(),
             format!("--log-bytes={}", self.log_bytes).into(),
         ];
-        run.extend((self.commit == Commit::Sled).then(|| "--commit=sled".into()));
+        run.extend(commit_flag(self.commit.mode()).map(OsString::from));
         run.extend(self.min_free.map(|bytes| format!("--min-free={bytes}").into()));
         run.extend(self.faults.to_flags().map(OsString::from));
         run.extend(self.record_for_replay.then(|| journal::NODE_FLAG.into()));

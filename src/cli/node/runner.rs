@@ -15,7 +15,7 @@ use super::init::check_founds_nothing;
 use super::revive::Own;
 use super::signals::{self, Hangups};
 use super::startup_report::StartupReport;
-use super::{Commit, RunArgs, check_log_file, no_failover};
+use super::{RunArgs, check_log_file, no_failover};
 use crate::apps::replay::texts;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
@@ -29,7 +29,7 @@ use crate::server::{self, Meter, Server};
 use crate::services::poll::supervisor;
 use crate::services::table;
 use crate::storage::archive::DiskArchive;
-use crate::storage::wal::{self, CommitMode, Store};
+use crate::storage::wal::{self, Store};
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal;
 
@@ -168,10 +168,7 @@ impl<'a> Runner<'a> {
         let incarnation = storage.wal.identity().incarnation;
         self.own.named.keep_to_store(cluster, store, node, incarnation)?;
         check_founds_nothing(self.own, &storage.wal)?;
-        storage.wal.set_commit_mode(match self.args.commit {
-            Commit::Tail => CommitMode::Tail,
-            Commit::Sled => CommitMode::Sled,
-        })?;
+        storage.wal.set_commit_mode(self.args.commit.mode())?;
         let mut supervision = self.args.supervisor_options(self.own)?;
         if let (Some(supervision), Some(address)) = (&mut supervision, storage.wal.own_address())
             && supervision.address.is_empty()

@@ -20,7 +20,7 @@ const MESSAGE: &str = "the service cannot read the snapshot at slot ";
 /// Fails if a node, `audit` or `inspect` goes on with an empty state, or if the refusal changes the
 /// store: the lock must still be held once the snapshot is readable again.
 pub(super) async fn at_the_start() -> Result<(), Failed> {
-    let (mut cluster, node) = (lock_cluster(1, &["--snapshot-slots=4"]).await?, NodeId(0));
+    let (mut cluster, node) = (lock_cluster(1, &["--snapshot-every=4"]).await?, NodeId(0));
     let store = cluster.store(node);
     let terms = || Terms { ttl: TIMEOUT * 10, patience: TIMEOUT, ..Terms::default() };
     let mut holder = LockClient::open(cluster.cluster(), terms());

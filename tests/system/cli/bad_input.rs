@@ -112,14 +112,14 @@ async fn statuses() -> Result<(), Failed> {
     let [format, node] = ["format", "node"].map(|command| format!("{command} {OWN} --store=new"));
     fails("no-such-command", USAGE, "no-such-command")?;
     fails("status", USAGE, "no cluster specified")?;
-    fails("chat --drop=1.5", USAGE, "expected a fraction between 0 and 1")?;
+    fails("chat --drop-messages=1.5", USAGE, "expected a fraction between 0 and 1")?;
     fails("node --cluster-file=none.toml --id=0 --store=new", MISSING, "none.toml")?;
     fails("node --cluster-file=bad.toml --id=0 --store=new", CONFIG, "line 2")?;
     fails(&node, MISSING, "no store")?;
     fails("inspect new", MISSING, "no store")?;
     fails("status -fcluster.toml", UNAVAILABLE, "no quorum")?;
     let too_few = "--f 1 requires a cluster size of 3, but the size of cluster \"room\" is 1";
-    fails("status --cluster=cluster.toml --f=1", CONFIG, too_few)?;
+    fails("status --cluster-file=cluster.toml --f=1", CONFIG, too_few)?;
     fails(&format!("{format} --ballast=4000000"), USAGE, "at least 16777216 bytes, or 0 for none")?;
     cluster.offline(&format!("{format} --ballast=0")).run()?.success()?;
     fails(&format!("{format} --ballast=0"), EXISTS, "already exists")?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use indelible::apps::demo::{Error, kill};
+use indelible::apps::demo::{self, Error, kill};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
@@ -80,7 +80,8 @@ async fn misread(edit: &str, summary: &str) -> Result<(), Failed> {
     command("tee", "").arg(&program).run_with(script)?.success()?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
     let data = folder.path().to_owned();
-    let options = kill::Options { data, keep: false, program, seed: 0, kills: 0 };
+    let common = demo::Options { data, keep: false, program, commit: Default::default() };
+    let options = kill::Options { common, seed: 0, kills: 0 };
     let mut out = Vec::new();
     let ended = kill::play(&options, &mut out).await;
     let out = String::from_utf8(out)?;

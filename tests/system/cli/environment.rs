@@ -86,15 +86,14 @@ fn flags_win() -> Result<(), Failed> {
     toml("one", &one)?;
     toml("two", &two)?;
     let by_file = ("INDELIBLE_CLUSTER_FILE", "two.toml");
-    let by_name = ("INDELIBLE_CLUSTER", "two.toml");
     let by_replicas = ("INDELIBLE_REPLICAS", two.as_str());
     let peers = format!("0={two}");
     let by_peers = ("INDELIBLE_PEERS", peers.as_str());
     let service = ("INDELIBLE_SERVICE", "chat");
     let faults = ("INDELIBLE_F", "1");
     let (replicas, peer) = (format!("--replicas {one}"), format!("--peer 0={one}"));
-    for flag in [&replicas, &peer, "-f one.toml", "--cluster one.toml", "--cluster-file=one.toml"] {
-        for variable in [by_file, by_name, by_replicas, by_peers, service, faults] {
+    for flag in [&replicas, &peer, "-f one.toml", "--cluster-file=one.toml"] {
+        for variable in [by_file, by_replicas, by_peers, service, faults] {
             let line = format!("status --timeout 200ms {flag}");
             let found = program(folder.path(), &[variable], &line).run()?;
             assert!(found.out.contains(&one), "{variable:?} beats {flag}: {found:?}");
@@ -105,7 +104,7 @@ fn flags_win() -> Result<(), Failed> {
         (vec![by_file, by_replicas], "status".to_owned(), "INDELIBLE_CLUSTER_FILE"),
         // Addresses do not include the cluster's name, so the variable with the name still counts.
         (
-            vec![("INDELIBLE_CLUSTER", "hall")],
+            vec![("INDELIBLE_CLUSTER_NAME", "hall")],
             format!("status {replicas} --f 1"),
             "the size of cluster \"hall\" is 1",
         ),

@@ -122,7 +122,7 @@ async fn hole() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the message blames an old release before it mentions the member that is not up.
+/// Fails if the message does not mention the member that is not up.
 async fn early_pin() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     cluster.expect_faults();
@@ -132,8 +132,7 @@ async fn early_pin() -> Result<(), Failed> {
     let pin = || cluster.command("members --write=pinned.toml --with-id").run();
     let error = async || Ok(Some(pin()?.err).filter(|it| it.contains("has no ID yet")));
     let error = until("a majority responds", error).await?;
-    let (cause, _) = error.split_once("0.5.0").ok_or(&error)?;
-    assert!(cause.contains("not all members are up yet"), "{error}");
+    assert!(error.contains("not all members are up yet"), "{error}");
     assert!(!cluster.path("pinned.toml").exists());
     Ok(())
 }

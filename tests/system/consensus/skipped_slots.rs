@@ -47,8 +47,9 @@ async fn start_cluster(skip: &[u64], share: f64) -> Result<TestCluster, Failed> 
     // With `all`, the supervisor of polls would take some of the slots.
     let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
     cluster.expect_faults();
-    let mut flags: Vec<String> = skip.iter().map(|slot| format!("--skip-slot={slot}")).collect();
-    flags.extend([format!("--drop={share}"), format!("--drop-seed={}", scale::seed())]);
+    let mut flags: Vec<String> =
+        skip.iter().map(|slot| format!("--leave-slot-empty={slot}")).collect();
+    flags.extend([format!("--drop-messages={share}"), format!("--drop-seed={}", scale::seed())]);
     cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     cluster.set_election(ELECTION_TIMEOUT)?;
     cluster.up_in_first_view().await?;

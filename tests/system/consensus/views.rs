@@ -9,6 +9,7 @@
 //! - loss: a leader never resends a run;
 //! - recovery: acceptances are not recorded, or a restarted node starts its log file anew.
 
+use indelible::apps::demo;
 use indelible::apps::demo::views::{Loopback, Options, Step, play};
 use libtest_mimic::{Failed, Trial};
 
@@ -30,13 +31,13 @@ pub(crate) fn tests() -> Vec<Trial> {
 /// Runs a step of the demonstration with 2f+1 replicas.
 async fn played(step: Step, f: u16) -> Result<(), Failed> {
     let data = data()?;
-    let options = Options {
+    let common = demo::Options {
         data: data.path().to_owned(),
         keep: false,
         program: (*PROGRAM).into(),
-        f,
-        seed: scale::seed(),
+        commit: Default::default(),
     };
+    let options = Options { common, f, seed: scale::seed() };
     let (steps, mut ground, mut out) = ([step], Loopback, Vec::new());
     let ended = play(&options, &steps, &mut ground, &mut out).await;
     let printed = String::from_utf8(out)?;

@@ -32,7 +32,7 @@ const WITNESS: NodeId = NodeId(1);
 const REPLICAS: [NodeId; 2] = [NodeId(0), NodeId(2)];
 
 /// Like [`history::PACE`], but with a low limit on the length of the witness's log.
-const PRESSED: [&str; 3] = ["--snapshot-slots=50", "--margin-slots=20", "--witness-log-slots=300"];
+const PRESSED: [&str; 3] = ["--snapshot-every=50", "--margin-slots=20", "--witness-log-limit=300"];
 
 /// A limit above the normal length of the witness's log: two snapshots, the margin, and the slots
 /// decided until a snapshot is durable.

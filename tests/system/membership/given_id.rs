@@ -102,7 +102,7 @@ async fn in_file() -> Result<(), Failed> {
     ] {
         cluster.offline(line).run_async().await?.fails(CONFIG, cause)?;
     }
-    cluster.offline("members --cluster=pinned.toml").run_async().await?.success()?;
+    cluster.offline("members --cluster-file=pinned.toml").run_async().await?.success()?;
 
     cluster.kill_all(&ALL[..1]);
     for line in ["audit", "backup --to=room.backup --from-store"] {

@@ -44,7 +44,7 @@ const REPEATED_VOTES: u64 = 100;
 
 /// The pace of snapshots and trims. Snapshots are rare enough that a node which was down briefly
 /// needs no transfer.
-const PACE: [&str; 2] = ["--snapshot-slots=200", "--margin-slots=1000"];
+const PACE: [&str; 2] = ["--snapshot-every=200", "--margin-slots=1000"];
 
 /// The kinds of damage to a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

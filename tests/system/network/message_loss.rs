@@ -33,7 +33,7 @@ const LINES: usize = 100;
 /// Runs two clients that wait for each answer, and one that does not, while the leader dies.
 async fn play(nodes: u16, share: f64) -> Result<(), Failed> {
     let seed = scale::seed();
-    let flags = [format!("--drop={share}"), format!("--drop-seed={seed}")];
+    let flags = [format!("--drop-messages={share}"), format!("--drop-seed={seed}")];
     let mut cluster = TestCluster::running(nodes, &[&flags[0], &flags[1]]).await?;
     cluster.expect_faults();
     let started = Instant::now();

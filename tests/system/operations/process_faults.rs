@@ -57,7 +57,7 @@ async fn crowd() -> Result<(), Failed> {
     let mut limited = command("sh", "-c");
     limited
         .arg("ulimit -n 128; exec \"$0\" \"$@\"")
-        .wrap(&cluster.node(NODE, "--snapshot-slots=50"));
+        .wrap(&cluster.node(NODE, "--snapshot-every=50"));
     let node = start(&cluster, &mut limited).await?;
     // Clients above the connection limit time out. The overload must have no other effect.
     cluster.command("chat --batch=1500 --clients=150 --wait=4s").run()?;

@@ -306,7 +306,8 @@ async fn too_long() -> Result<(), Failed> {
     let before: String = (0..250).map(|line| format!("before {line}\n")).collect();
     let long = "x".repeat(10 << 20);
     let input = format!("{before}{long}\nafter\n{long}");
-    let output = piped(chat(&cluster, "--drop=0.3"), &input).await?.fails(exit::USAGE, "")?;
+    let output =
+        piped(chat(&cluster, "--drop-messages=0.3"), &input).await?.fails(exit::USAGE, "")?;
     let (printed, report) = (output.out, output.err);
     let lines: Vec<&str> = report.lines().filter(|line| !line.contains("quorum")).collect();
     let [first, second, last] = lines[..] else {

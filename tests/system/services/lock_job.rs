@@ -337,7 +337,7 @@ async fn nested_waits() -> Result<(), Failed> {
     listed(&file, "b", "one (").await?;
     listed(&file, "b", "two (").await?;
     assert_eq!(marker_holders(&cluster).await?, ["one", "three", "two"]);
-    assert_eq!(expect(&file, &["ls", MARKERS], 0, "", "")?, "", "markers are not listed");
+    assert!(!expect(&file, &["ls"], 0, "", "")?.contains(MARKERS), "markers are not listed");
     last.end()?;
     assert_eq!(b.line()?, "runs");
     assert_eq!(marker_holders(&cluster).await?, ["one", "two"]);

@@ -57,7 +57,7 @@ async fn running(flags: &[&str]) -> Result<TestCluster, Failed> {
 async fn storm() -> Result<(), Failed> {
     let mut rng = Rng::with_seed(scale::seed());
     let drop_seed = format!("--drop-seed={}", scale::seed());
-    let loss = ["--drop=0.05", &drop_seed];
+    let loss = ["--drop-messages=0.05", &drop_seed];
     let mut cluster = running(&loss).await?;
     let names: Vec<String> = (0..CLIENTS).map(|at| format!("client-{at}")).collect();
     // Clients with a short time to live count as absent now and then.

@@ -161,7 +161,7 @@ fn no_reserving() -> Result<(), Failed> {
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fallocate"]);
     strace.args(["-e", "inject=fallocate:error=EOPNOTSUPP", *PROGRAM]);
-    strace.args(["format", "--cluster=room", "--peer=0=127.0.0.1:1", "--id=0", &store]);
+    strace.args(["format", "--cluster-name=room", "--peer=0=127.0.0.1:1", "--id=0", &store]);
     let made = strace.arg("--ballast=20000000").output()?;
     assert!(made.status.success(), "{made:?}");
     let held = std::os::unix::fs::MetadataExt::blocks(&fs::metadata(path.join("ballast"))?) * 512;
@@ -235,7 +235,8 @@ fn killed_format() -> Result<(), Failed> {
     for point in 1..100 {
         let path = data.path().join(format!("store-{point}"));
         let store = format!("--store={}", path.display());
-        let flags = ["--cluster=room", "--peer=0=127.0.0.1:1", "--id=0", "--ballast=0", &store];
+        let flags =
+            ["--cluster-name=room", "--peer=0=127.0.0.1:1", "--id=0", "--ballast=0", &store];
         let inject = format!("inject=fsync:signal=KILL:when={point}");
         let mut strace = Command::new("strace");
         strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync", "-e", &inject]);

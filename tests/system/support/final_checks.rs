@@ -54,7 +54,7 @@ pub(crate) async fn settle(
 
 /// Checks that all replicas answer and have executed the same log.
 pub(crate) fn verify(cluster_file: &Path) -> Result<(), Failed> {
-    let output = indelible("verify --json --cluster").arg(cluster_file).run()?;
+    let output = indelible("verify --json --cluster-file").arg(cluster_file).run()?;
     let found = output.json();
     let answered = |log: &serde_json::Value| log["error"].is_null();
     let all = found["logs"].as_array().is_some_and(|logs| logs.iter().all(answered));

@@ -18,7 +18,7 @@ use libtest_mimic::Failed;
 use super::{TIMEOUT, until};
 
 /// Node flags that make snapshots so frequent that one is always being written.
-pub(crate) const PACE: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=20"];
+pub(crate) const PACE: [&str; 2] = ["--snapshot-every=50", "--margin-slots=20"];
 
 /// The margin in [`PACE`].
 const MARGIN_SLOTS: u64 = 20;

@@ -13,7 +13,6 @@ mod steps;
 mod succession;
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::Error;
@@ -23,12 +22,8 @@ use step_cluster::StepContext;
 /// The options of the views demo.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The parent directory of the runs' folders.
-    pub data: PathBuf,
-    /// Whether to keep the folders.
-    pub keep: bool,
-    /// The path of this crate's binary.
-    pub program: PathBuf,
+    /// The options that all demos have.
+    pub common: super::Options,
     /// The number f of replicas that may be dead at the same time; the cluster has 2f+1.
     pub f: u16,
     /// The seed that selects the lost messages, in steps that lose messages.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::succession::{self, View};
 use super::{Ground, Options};
 use crate::apps::demo::harness::{self, DemoHarness, WAIT_TIMEOUT, names, print_command};
-use crate::apps::demo::{self, Error, executed, program, proof, refuted};
+use crate::apps::demo::{Error, executed, program, proof, refuted};
 use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
@@ -50,15 +50,15 @@ pub(super) struct StepContext<'a> {
 impl StepContext<'_> {
     /// Starts a fresh cluster, and clients that keep sending messages.
     pub(super) async fn start(&mut self, setting: Setting) -> Result<StepCluster<'_>, Error> {
-        let Options { data, keep, program, seed, .. } = self.options;
-        let options = demo::Options { data: data.clone(), keep: *keep, program: program.clone() };
-        let mut cluster = self.ground.rig(options.local(replicas(self.options)))?;
+        let Options { common, seed, .. } = self.options;
+        let program = &common.program;
+        let mut cluster = self.ground.rig(common.local(replicas(self.options)))?;
         cluster.set_election(setting.election)?;
         let share = self.ground.lose(setting.share)?;
         let loss = Loss::new(share, *seed)
             .ok_or_else(|| refuted("the loss rate is not between 0 and 1"))?;
         let mut flags = setting.flags;
-        flags.extend([format!("--drop={share}"), format!("--drop-seed={seed}")]);
+        flags.extend([format!("--drop-messages={share}"), format!("--drop-seed={seed}")]);
         let harness = DemoHarness::open(cluster, program, flags, loss, self.out).await?;
         Ok(StepCluster { harness, program, election: setting.election })
     }

@@ -76,7 +76,7 @@ async fn at_once(context: &mut StepContext<'_>) -> Result<(), Error> {
 }
 
 async fn skipped_slot(context: &mut StepContext<'_>) -> Result<(), Error> {
-    let flags = vec![format!("--skip-slot={SKIPPED}")];
+    let flags = vec![format!("--leave-slot-empty={SKIPPED}")];
     let mut step = context.start(Setting { flags, ..Setting::steady() }).await?;
     watch_hole(&mut step).await?;
     step.print_status()?;

@@ -1,5 +1,5 @@
 //! The alerts that `status` prints: those that the members report, and those that their statuses
-//! show, also under earlier releases.
+//! show.
 //!
 //! No message has the name of a role, because scripts search the output for those.
 

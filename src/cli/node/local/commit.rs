@@ -1,6 +1,7 @@
 //! The flag `--commit` of the commands that start nodes: `local`, `master` and `demo`.
 
 use crate::cli::node::Commit;
+use crate::storage::wal::CommitMode;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
@@ -12,9 +13,8 @@ pub(crate) struct CommitArgs {
 }
 
 impl CommitArgs {
-    /// Returns the flag for the nodes, which need none for the tail file.
-    pub(crate) fn node_flag(&self, is_sled_default: bool) -> Option<&'static str> {
-        let is_sled = self.commit.map_or(is_sled_default, |commit| commit == Commit::Sled);
-        is_sled.then_some("--commit=sled")
+    /// Returns the mode that the flag selects, or else the command's default.
+    pub(crate) fn mode_or(&self, default: CommitMode) -> CommitMode {
+        self.commit.map_or(default, Commit::mode)
     }
 }

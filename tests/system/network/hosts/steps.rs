@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use indelible::apps::demo;
 use indelible::apps::demo::views::{self, Ground, Step};
 use indelible::tools::local::{self, LocalCluster};
 use libtest_mimic::Failed;
@@ -42,8 +43,9 @@ pub(super) fn play(wanted: &str, data: &Path) -> Option<Scenario> {
 
 /// Runs a step of the demonstration. A failure quotes the step's output.
 async fn played(step: Step, data: PathBuf) -> Result<(), Failed> {
-    let options =
-        views::Options { data, keep: false, program: (*PROGRAM).into(), f: F, seed: scale::seed() };
+    let common =
+        demo::Options { data, keep: false, program: (*PROGRAM).into(), commit: Default::default() };
+    let options = views::Options { common, f: F, seed: scale::seed() };
     let (mut ground, mut out) = (OnHosts(None), Vec::new());
     let ended = views::play(&options, &[step], &mut ground, &mut out).await;
     let printed = String::from_utf8(out)?;

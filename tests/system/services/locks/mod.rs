@@ -89,7 +89,7 @@ fn names(names: &[&str]) -> Vec<Bytes> {
 async fn contention() -> Result<(), Failed> {
     let seed = scale::seed();
     let drop_seed = format!("--drop-seed={seed}");
-    let mut cluster = running(5, &["--drop=0.05", &drop_seed]).await?;
+    let mut cluster = running(5, &["--drop-messages=0.05", &drop_seed]).await?;
     let all: Vec<String> = (0..8).map(|lock| format!("lock {lock}")).collect();
     let shared = Rc::new(Shared::default());
     // An overloaded leader cannot renew all leases in time, and correctly lets sessions expire.

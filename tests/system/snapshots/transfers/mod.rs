@@ -51,7 +51,7 @@ const UNWRITTEN: u64 = 24;
 
 /// Like [`history::PACE`], but the log is never trimmed.
 const NO_TRIM: [&str; 3] =
-    ["--snapshot-slots=50", "--margin-slots=1000000", "--log-bytes=1000000000"];
+    ["--snapshot-every=50", "--margin-slots=1000000", "--log-bytes=1000000000"];
 
 /// An election timeout long enough that only a crash ends the first view, even on a busy machine.
 /// The long timeout delays nothing, because broken connections reveal a crash at once.

@@ -36,6 +36,7 @@ pub(crate) fn options(nodes: u16) -> Options {
         keep: false,
         program: (*PROGRAM).into(),
         allow_faults: false,
+        commit: Default::default(),
         log: "info".to_owned(),
     }
 }
