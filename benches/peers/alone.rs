@@ -45,6 +45,8 @@ impl Alone {
     fn bench(&self, flags: &str, seconds: u64) -> Outcome<Measurement> {
         let mut command = self.ours.command("bench");
         command.args(flags.split(' ')).arg("--json").arg(format!("--seconds={seconds}"));
+        // Unlike the flag, the variable also works with the previous release.
+        command.env("INDELIBLE_YES", "1");
         let result: Value = serde_json::from_slice(&servers::output(&mut command)?)?;
         let measurement = result["rate"].as_f64().zip(result["p50_us"].as_f64());
         let (rate, p50_us) = measurement.ok_or_else(|| format!("`bench` printed {result}"))?;

@@ -5,7 +5,7 @@ use clap::parser::ValueSource;
 
 use super::handover::describe_leader;
 use super::reconfiguration;
-use crate::cli::common::confirm;
+use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
@@ -40,22 +40,27 @@ pub(crate) struct RemoveArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
     /// Node ID of the member, as shown by `indelible members`. If the ID is taken from
-    /// INDELIBLE_ID, the command asks for confirmation when run in a terminal
+    /// INDELIBLE_ID, the command asks for confirmation
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     // On a member's machine, INDELIBLE_ID may be set only for `indelible node`, so confirm first.
     let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
-    let question = format!("INDELIBLE_ID is set to {0}. Remove node {0} permanently?", args.id);
-    if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
-        let line = format!(
-            "canceled; nothing was changed. To remove a different member, run `{PROGRAM} remove ID \
-             {CLUSTER_FLAGS}`"
+    if source == Some(ValueSource::EnvVariable) {
+        let warning = format!(
+            "INDELIBLE_ID is set to {0}, so node {0} will be removed permanently.",
+            args.id
         );
-        return Err(Failure::new(Status::Failed, line));
+        args.confirm.ask(&warning).map_err(|failure| {
+            failure.and(format!(
+                "To remove a different member, run `{PROGRAM} remove ID {CLUSTER_FLAGS}`"
+            ))
+        })?;
     }
     unanswered::run(&cluster, remove(&cluster, NodeId(args.id)))
 }

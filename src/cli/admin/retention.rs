@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::{confirm, unanswered};
+use crate::cli::common::unanswered;
 use crate::cli::write_line;
 use crate::client::{ClusterIdentity, LinkError, Probe, admin};
 use crate::cluster::Cluster;
@@ -25,8 +26,8 @@ use crate::wire::retention::{History, RetentionHold, RetentionReport};
 ///
 /// --max-age and --max-bytes set a policy, replacing the previous one. The members then truncate
 /// the oldest history automatically. --before truncates the history once. The command prints what
-/// will be deleted, and asks for confirmation when run in a terminal. Truncated history can only be
-/// read from an earlier backup. The disk space is freed within seconds.
+/// will be deleted, and asks for confirmation. In a script, pass --yes. Truncated history can only
+/// be read from an earlier backup. The disk space is freed within seconds.
 ///
 /// Truncation is paused after a restore, and after a jump in log time that the members' monotonic
 /// clocks did not confirm. The command reports such a pause, and --resume ends it.
@@ -38,7 +39,7 @@ use crate::wire::retention::{History, RetentionHold, RetentionReport};
 Examples:
   indelible retention -f room.toml
   indelible retention -f room.toml --max-age 90d --max-bytes 10GB
-  indelible retention -f room.toml --before 120000
+  indelible retention -f room.toml --before 120000 --yes
   indelible retention -f room.toml --off
   indelible retention -f room.toml --resume")]
 pub(crate) struct RetentionArgs {
@@ -62,6 +63,8 @@ pub(crate) struct RetentionArgs {
     #[arg(long, env = "INDELIBLE_RESUME")]
     #[arg(conflicts_with_all = ["max_age", "max_bytes", "off", "before"])]
     resume: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// The time within which a leader must answer, and an order must be decided.
@@ -109,7 +112,12 @@ impl RetentionArgs {
 
 pub(crate) fn run(args: &RetentionArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    write_line(&describe(&unanswered::run(&cluster, retain(&cluster, args.order()))?))
+    write_line(&describe(&unanswered::run(&cluster, retain(&cluster, args))?))
+}
+
+/// Asks the leader for the history of a cluster. With TLS, only admins get an answer.
+pub(crate) async fn history(cluster: &Cluster) -> Result<History, Failure> {
+    Ok(Leader::of(cluster).await?.ask(None, true).await?.current)
 }
 
 /// The history of a cluster, and the reason why its cuts wait.
@@ -119,12 +127,11 @@ struct Kept {
 }
 
 /// Carries out the order, if there is one, and returns the history after it.
-async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failure> {
+async fn retain(cluster: &Cluster, args: &RetentionArgs) -> Result<Kept, Failure> {
     let identity = ClusterIdentity::of(cluster);
-    let cluster = admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
-    let mut leader = Leader { cluster, probe: None };
+    let mut leader = Leader::of(cluster).await?;
     let before = leader.kept().await?;
-    let Some(order) = order else { return Ok(before) };
+    let Some(order) = args.order() else { return Ok(before) };
     identity.confirm().await.map_err(unanswered::by_link)?;
     if order == Retain::Resume && before.hold.is_none() {
         write_line("Truncation is not paused.")?;
@@ -146,11 +153,10 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
         announcement = format!("{announcement} {SHARED_HISTORY}");
     }
     write_line(&announcement)?;
-    let name = harmless(leader.cluster.short_name().as_bytes());
-    let question =
-        format!("Truncating the history of cluster \"{name}\" cannot be undone. Continue?");
-    if is_destructive && !confirm::ask(&question) {
-        return Err(Failure::new(Status::Failed, "canceled; nothing was changed"));
+    if is_destructive {
+        let name = harmless(leader.cluster.short_name().as_bytes());
+        args.confirm
+            .ask(&format!("Truncating the history of cluster \"{name}\" cannot be undone."))?;
     }
     let is_decided = |kept: &Kept| match order {
         Retain::Before(slot) => kept.history.first >= slot,
@@ -183,6 +189,11 @@ struct Leader {
 }
 
 impl Leader {
+    async fn of(cluster: &Cluster) -> Result<Leader, Failure> {
+        let cluster = admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
+        Ok(Leader { cluster, probe: None })
+    }
+
     async fn kept(&mut self) -> Result<Kept, Failure> {
         // The hold comes first, so that the history has the cut with which a hold has ended.
         let hold = self.call(async |probe| probe.retention_hold().await.map(Ok)).await?;

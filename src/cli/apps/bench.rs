@@ -7,13 +7,17 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::load;
+use crate::cli::admin::retention;
+use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::message_loss::LossArgs;
 use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::unanswered;
 use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
 use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
 use crate::storage::wal::CommitMode;
+use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, LocalCluster};
@@ -21,9 +25,11 @@ use crate::tools::local::{self, LocalCluster};
 /// Measure the throughput and latency of a cluster.
 ///
 /// The load is a closed loop: each client sends its next message after it receives a response.
-/// `bench` prints the rate of acknowledged messages and their latency percentiles. The messages
-/// remain in the chat log. With --locks, each client repeatedly acquires and releases its own lock,
-/// and `bench` counts these pairs.
+/// `bench` prints the rate of acknowledged messages and their latency percentiles. With --locks,
+/// each client repeatedly acquires and releases its own lock, and `bench` counts these pairs.
+///
+/// The messages remain in the chat log, where a size limit can make them evict older history. If
+/// the cluster already has history, `bench` therefore asks for confirmation before it sends any.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -59,6 +65,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     lossy: LossArgs,
 }
 
@@ -90,11 +98,33 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
     let tally = crate::cli::runtime()?.wait_for(async {
         match args.local {
             Some(nodes) => measure_here(nodes, args).await,
-            None => measure(&args.cluster.cluster_of(args.service())?, args).await,
+            None => {
+                let cluster = args.cluster.cluster_of(args.service())?;
+                // Locks add nothing to the history.
+                if !args.locks && !args.confirm.is_given() {
+                    confirm_if_used(&cluster, args.confirm).await?;
+                }
+                measure(&cluster, args).await
+            }
         }
     })?;
     let line = report(args, &tally);
     writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))
+}
+
+/// Asks for confirmation, unless the cluster's history is known to be empty.
+async fn confirm_if_used(cluster: &Cluster, confirm: ConfirmArgs) -> Result<(), Failure> {
+    let state = match retention::history(cluster).await {
+        Ok(history) if history.entries == 0 => return Ok(()),
+        Ok(_) => "already has history",
+        Err(failure) if failure.is(Status::NotOwner) => "may have history (only admins can check)",
+        Err(failure) => return Err(unanswered::explained(cluster, failure).await),
+    };
+    confirm.ask(&format!(
+        "Cluster \"{}\" {state}. The benchmark adds many chat messages to it, and a retention \
+         limit on its size would then delete older messages and events.",
+        harmless(cluster.short_name().as_bytes())
+    ))
 }
 
 /// Starts a cluster on this machine, measures it, and removes it.

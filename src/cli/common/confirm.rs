@@ -1,14 +1,45 @@
-//! Confirmation prompts before irreversible steps.
+//! Confirmation before irreversible steps.
 
 use std::io::{self, IsTerminal, Write};
 
-/// Asks a yes-or-no question. Returns true if there is no terminal, so that scripts do not block.
-pub(crate) fn ask(question: &str) -> bool {
-    if !(io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()) {
-        return true;
+use super::exit::{Failure, Status};
+
+/// The flag that gives the confirmation in advance.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct ConfirmArgs {
+    /// Do not ask for confirmation. Without a terminal, a step that needs confirmation fails with
+    /// status 64 unless you pass this flag
+    #[arg(long, short = 'y', env = "INDELIBLE_YES")]
+    pub(crate) yes: bool,
+}
+
+impl ConfirmArgs {
+    /// Whether the user has agreed in advance, so that a command need not look for risks.
+    pub(crate) fn is_given(self) -> bool {
+        self.yes
     }
-    let mut answer = String::new();
-    let asked = write!(io::stderr(), "{question} [y/N] ");
-    asked.and_then(|()| io::stdin().read_line(&mut answer)).is_ok()
-        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+
+    /// Succeeds only if the user agrees to a step, with `--yes` or at a terminal. `warning` says in
+    /// whole sentences what the step does. The caller must not have changed anything yet.
+    pub(crate) fn ask(self, warning: &str) -> Result<(), Failure> {
+        if self.yes {
+            return Ok(());
+        }
+        // Standard output does not count: with `| tee`, a person is still there to answer.
+        if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+            let line = format!(
+                "{warning} Nothing was changed, because there is no terminal to ask for \
+                 confirmation. To continue, pass --yes"
+            );
+            return Err(Failure::new(Status::Usage, line));
+        }
+        let mut answer = String::new();
+        write!(io::stderr(), "{warning} Continue? [y/N] ")
+            .and_then(|()| io::stdin().read_line(&mut answer))
+            .map_err(|error| Failure::system(&error))?;
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(Failure::new(Status::Failed, "canceled; nothing was changed")),
+        }
+    }
 }

@@ -25,7 +25,7 @@ pub(crate) const TABLE: &str = "\
 Exit statuses:
    0  success
    1  negative result: a test failed, logs differ, or a lock is free
-  64  invalid command line
+  64  invalid command line, or a step needs confirmation (--yes) and there is no terminal
   65  the audit found a violated invariant
   66  a store or a file is missing
   69  no quorum, no server is reachable, or the port is in use

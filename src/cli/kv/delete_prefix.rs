@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::DelArgs;
 use super::commands::{with_client, write_failure};
-use crate::cli::common::confirm;
+use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
 use crate::paxos::Slot;
@@ -17,8 +17,8 @@ use crate::services::kv::{Error, KvClient};
 /// The number of names that are shown before the question.
 const SHOWN_NAMES_MAX: usize = 10;
 
-const QUESTION: &str = "Deleting these keys, and the whole history of any event topic among them, \
-                        cannot be undone. Continue?";
+const WARNING: &str = "Deleting these keys, and the whole history of any event topic among them, \
+                       cannot be undone.";
 
 #[derive(Default)]
 struct Counts {
@@ -44,9 +44,7 @@ pub(super) fn run(DelArgs { key: prefix, yes, common, .. }: &DelArgs) -> Result<
     } else {
         write_line(&preview)?;
     }
-    if !yes && !confirm::ask(QUESTION) {
-        return Err(Failure::new(Status::Failed, "canceled; nothing was deleted"));
-    }
+    ConfirmArgs { yes: *yes }.ask(WARNING)?;
 
     let mut counts = Counts::default();
     let outcome = with_client(&cluster, common, async |client| {

@@ -3,7 +3,6 @@
 //! This module only creates a store that must not vote yet. `paxos` decides when voting is safe
 //! again, and `server` logs the progress.
 
-use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::slice;
 use std::time::Duration;
@@ -12,9 +11,10 @@ use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
 use crate::cli::admin::reconfiguration::{check_all_listed, check_voter};
+use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::{confirm, unanswered};
+use crate::cli::common::unanswered;
 use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::NodeId;
@@ -40,8 +40,8 @@ pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The command is safe to repeat: it resumes with the store that it created, as `indelible node`
 /// does. Never use `format` for a member that has voted: an empty store has no record of its
 /// promises. If the old machine comes back, the other members reject it, and it exits with status
-/// 78. When run in a terminal, `replace` asks for confirmation if the member is still responding.
-/// To replace a lost store automatically, use `indelible node --init --replace-lost`.
+/// 78. If the member is still responding, `replace` asks for confirmation. To replace a lost store
+/// automatically, use `indelible node --init --replace-lost`.
 ///
 /// The other members and the clients learn a new address (--address) automatically. Also update it
 /// in the cluster files, for processes that start later.
@@ -59,6 +59,8 @@ pub(crate) struct ReplaceArgs {
     /// created it, or if `node --init` created it and it is still empty
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     ballast: BallastArgs,
     #[command(flatten)]
@@ -96,8 +98,13 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     {
         let address = args.run.address.as_ref().unwrap_or(&member.address);
         runtime.wait_for(async { args.run.preflight(&own, address).await.map(drop) })?;
-        if io::stdin().is_terminal() && runtime.wait_for(answers(&present.cluster, member)) {
-            confirm(member)?;
+        // The ID of a running member may be a typo.
+        if !args.confirm.is_given() && runtime.wait_for(answers(&present.cluster, member)) {
+            args.confirm.ask(&format!(
+                "Node {} is still running at {}. If you replace it, it will shut down and its \
+                 store can never be used again.",
+                node.0, member.address
+            ))?;
         }
     }
     let check = |replica: &Probe| check_service(&cluster, replica);
@@ -129,17 +136,4 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
 async fn answers(cluster: &Cluster, member: &Member) -> bool {
     let asked = admin::ask_all(cluster, slice::from_ref(member), ASK_TIMEOUT, admin::status).await;
     asked.into_iter().flatten().next().is_some()
-}
-
-/// Asks the operator to confirm replacing a running member, since the id may be a typo.
-fn confirm(member: &Member) -> Result<(), Failure> {
-    let (id, address) = (member.id.0, &member.address);
-    let question = format!(
-        "Node {id} is still running at {address}. If you replace it, it will shut down and its \
-         store can never be used again. Replace it?"
-    );
-    if confirm::ask(&question) {
-        return Ok(());
-    }
-    Err(Failure::new(Status::Failed, format!("canceled; node {id} was not replaced")))
 }

@@ -70,7 +70,7 @@ pub(super) async fn full_disks() -> Result<(), Failed> {
     let leader = cluster.wait_for_leader().await?;
     cluster.wait_for_log(leader, "Low on disk space: node").await?;
 
-    cluster.command("retention --max-bytes=2MB").run_async().await?.success()?;
+    cluster.command("retention --yes --max-bytes=2MB").run_async().await?.success()?;
     let is_taken = async || Ok(http.send("POST /v1/lines", "again").await?.status == 200);
     until("lines are taken again", is_taken).await?;
     lock_and_read(http, 20_000, http.append("last").await?).await?;

@@ -90,7 +90,7 @@ async fn mistakes() -> Result<(), Failed> {
         rexpect::session::spawn_command(remove, Some(TIMEOUT.as_secs() * 1000))
     };
     let mut terminal = remove("")?;
-    terminal.exp_string("Remove node 0 permanently? [y/N]")?;
+    terminal.exp_string("node 0 will be removed permanently. Continue? [y/N]")?;
     terminal.send_line("")?;
     terminal.exp_string("nothing was changed")?;
     assert!(!remove("7")?.exp_eof()?.contains("[y/N]"));

@@ -44,7 +44,7 @@ const COMMANDS: &[(&str, Option<&str>)] = &[
     ("link heal 0 1", None),
     ("chat --wait=SECONDSs --tail=0", None),
     ("chat --wait=SECONDSs --batch=1 --clients=1", None),
-    ("bench --seconds=SECONDS --clients=1", None),
+    ("bench --yes --seconds=SECONDS --clients=1", None),
     ("lock job -- true", None),
     ("lock ls --json", None),
     ("lock show door", Some("is free")),

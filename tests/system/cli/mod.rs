@@ -4,6 +4,7 @@
 mod advice;
 mod bad_input;
 mod bench;
+mod confirmation;
 mod demo_power;
 mod demonstrations;
 mod demos;
@@ -26,6 +27,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         advice::tests(),
         bad_input::tests(),
         bench::tests(),
+        confirmation::tests(),
         demo_power::tests(),
         demonstrations::tests(),
         demos::tests(),

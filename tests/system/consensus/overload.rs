@@ -68,7 +68,7 @@ async fn measure(millicores: u32, loads: &[u32], seconds: u32) -> Result<(), Fai
 
 /// Runs `indelible bench` with these flags, and returns its writes per second.
 async fn write_rate(cluster: &TestCluster, flags: &str) -> Result<f64, Failed> {
-    let bench = cluster.command(&format!("bench --json {flags}")).run_async().await?;
+    let bench = cluster.command(&format!("bench --yes --json {flags}")).run_async().await?;
     match bench.status {
         // No write was acknowledged in time.
         exit::UNAVAILABLE => Ok(0.0),

@@ -199,8 +199,11 @@ async fn still_runs() -> Result<(), Failed> {
     let ports = Ports::reserve(1)?;
     let address = isolation::address(ports.port(0));
     let line = format!("replace {} --ballast=0 --store=new --address={address}", old.0);
+    let unconfirmed = cluster.as_node(old, &mut cluster.command(&line)).run_async().await?;
+    unconfirmed.fails(USAGE, "is still running at")?.fails(USAGE, "pass --yes")?;
+    assert!(!cluster.path("new").exists());
     let log = cluster.path("replacement.log");
-    let mut replace = cluster.command(&line);
+    let mut replace = cluster.command(&format!("{line} --yes"));
     let mut replacement =
         cluster.as_node(old, &mut replace).stderr(fs::File::create(&log)?).start_tied()?;
     let (status, line) = cluster.wait_for_exit(old).await?;
@@ -213,7 +216,7 @@ async fn still_runs() -> Result<(), Failed> {
 }
 
 /// Fails if `replace` asks nothing, or creates a store after a no. With one member down, it would
-/// wait instead of replacing. `still_runs` shows that scripts are not asked.
+/// wait instead of replacing. `still_runs` shows that scripts need `--yes`.
 async fn asks() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     cluster.restart(&[NodeId(0), VICTIM]).await?;
@@ -227,7 +230,7 @@ async fn asks() -> Result<(), Failed> {
         .run_with("n\n")?
         .prints(1, "Node 1 is still running at")?;
     assert!(
-        output.out.contains("node 1 was not replaced") && !cluster.path("new").exists(),
+        output.out.contains("nothing was changed") && !cluster.path("new").exists(),
         "{output:?}"
     );
     Ok(())

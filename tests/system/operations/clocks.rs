@@ -157,7 +157,7 @@ async fn bad_time_server() -> Result<(), Failed> {
     let cluster = &leaping.cluster;
     until("version 3", async || Ok(output(cluster, "status")?.contains("version 3 is active")))
         .await?;
-    output(cluster, "retention --max-age=90d")?;
+    output(cluster, "retention --yes --max-age=90d")?;
     let lines = cluster.send("minutes\n")?;
     (0..3).try_for_each(|node| leaping.set_ahead_of(NodeId(node), true))?;
     leaping.reports(WAITS, "retention_waiting_step").await?;
@@ -167,13 +167,16 @@ async fn bad_time_server() -> Result<(), Failed> {
     until("the clocks are back", async || Ok(output(cluster, "clock")?.contains("--set-back")))
         .await?;
     for order in ["--resume", "--max-age=80d"] {
-        cluster.command(&format!("retention {order}")).run()?.fails(exit::CONFIG, "--set-back")?;
+        cluster
+            .command(&format!("retention --yes {order}"))
+            .run()?
+            .fails(exit::CONFIG, "--set-back")?;
     }
     until("log time is set back", async || {
         Ok(cluster.command("clock --set-back").run()?.out.contains("is set back"))
     })
     .await?;
-    cluster.command("retention --resume").run()?.prints(0, "Truncation is not paused")?;
+    cluster.command("retention --yes --resume").run()?.prints(0, "Truncation is not paused")?;
     assert_eq!(cluster.send("")?, lines);
     Ok(())
 }
@@ -183,7 +186,7 @@ async fn bad_time_server() -> Result<(), Failed> {
 async fn outage() -> Result<(), Failed> {
     let mut leaping = LeapingCluster::running(1).await?;
     let lines = leaping.cluster.send("minutes\n")?;
-    output(&leaping.cluster, "retention --max-age=30d")?;
+    output(&leaping.cluster, "retention --yes --max-age=30d")?;
     output(&leaping.cluster, "backup --to=old.backup")?;
     leaping.cluster.kill(FIRST);
     leaping.set_ahead(true)?;
@@ -200,7 +203,7 @@ async fn outage() -> Result<(), Failed> {
     for cluster in [&leaping.cluster, &restored.cluster] {
         let new = cluster.send("new\n")?;
         assert!(new.starts_with(&lines), "{new}");
-        let resumed = output(cluster, "retention --resume")?;
+        let resumed = output(cluster, "retention --yes --resume")?;
         assert!(
             resumed.contains("will be deleted now: 1 of 2 entries")
                 && !resumed.contains("--resume")
@@ -230,7 +233,7 @@ async fn times() -> Result<(), Failed> {
     restored.cluster.up().await?;
     let cluster = &restored.cluster;
     cluster.send("new\n")?;
-    output(cluster, "retention --max-age=30d")?;
+    output(cluster, "retention --yes --max-age=30d")?;
     let kept = cluster.send("")?;
     assert_eq!((kept.matches("old").count(), kept.matches("new").count()), (0, 2), "{kept}");
     assert!(!output(cluster, "poll ls")?.contains("abstained"));

@@ -257,7 +257,7 @@ async fn gap() -> Result<(), Failed> {
     let text = fs::read_to_string(&file)?;
     fs::write(&file, text.split_inclusive('\n').take(8).collect::<String>())?;
     cluster.send(&lines(10..90))?;
-    cluster.when_available("retention --before=85").await?;
+    cluster.when_available("retention --yes --before=85").await?;
     cluster.command("chat --name=ann --tail=0").run_with(lines(90..150))?.success()?;
 
     let _third = start(&cluster)?;

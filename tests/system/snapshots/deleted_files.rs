@@ -60,7 +60,7 @@ fn slot_of(line: &str) -> Option<u64> {
 /// Fails if a stall has no alert, if an order waits for ever, or if the cut stops the backup too.
 async fn stalled() -> Result<(), Failed> {
     let (mut cluster, _writer) = with_old_history().await?;
-    cluster.when_available("retention --max-bytes=400kB").await?.success()?;
+    cluster.when_available("retention --yes --max-bytes=400kB").await?.success()?;
     delete_oldest(&cluster)?;
     fs::write(cluster.path("lines"), ("y".repeat(10_000) + "\n").repeat(45))?;
     let mut chat = cluster.command("chat --tail=0 --name=ann");
@@ -108,7 +108,7 @@ async fn unequal_holes() -> Result<(), Failed> {
     let first = delete_oldest(&cluster)?;
     let left = Vec::from_iter(before.lines().filter(|line| slot_of(line) >= Some(first)));
     until("the policy is refused", async || {
-        let output = cluster.command("retention --max-bytes=1GB").run()?;
+        let output = cluster.command("retention --yes --max-bytes=1GB").run()?;
         assert_ne!(output.status, 0, "{output:?}");
         Ok(output.err.contains("would block all writes"))
     })

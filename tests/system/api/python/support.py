@@ -92,7 +92,7 @@ def admin(*words: str) -> None:
 
 
 def cut_all() -> None:
-    admin("retention", f"--before={client.append('other', 0) + 1}")
+    admin("retention", "--yes", f"--before={client.append('other', 0) + 1}")
 
 
 def take(changes: Any, count: int) -> list[Any]:

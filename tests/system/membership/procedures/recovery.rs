@@ -13,10 +13,10 @@ const RENUMBER: &str = "node IDs start at 0. To reuse a renumbered member's cert
 
 /// Sets a retention policy, and truncates all but the last two messages.
 pub(super) async fn truncate(deployment: &mut Deployment) -> Result<(), Failed> {
-    deployment.admin("retention --max-age=90d").await?;
+    deployment.admin("retention --yes --max-age=90d").await?;
     deployment.messages.drain(..deployment.messages.len() - 2);
     let (first, _) = deployment.messages[0];
-    deployment.admin(&format!("retention --before={first}")).await.map(drop)
+    deployment.admin(&format!("retention --yes --before={first}")).await.map(drop)
 }
 
 pub(super) async fn back_up(deployment: &mut Deployment) -> Result<(), Failed> {
@@ -57,7 +57,7 @@ pub(super) async fn restore(deployment: &mut Deployment) -> Result<(), Failed> {
         deployment.spawn(id, &format!("node --id={id}"))?;
     }
     deployment.update_file().await?;
-    deployment.admin("retention --resume").await?;
+    deployment.admin("retention --yes --resume").await?;
     deployment.messages.clone_from(&deployment.backed_up);
     Ok(())
 }

@@ -17,7 +17,7 @@ use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::exit::{CONFIG, FORBIDDEN};
+use crate::support::exit::{CONFIG, FORBIDDEN, USAGE};
 use crate::support::{
     Output, Run, TIMEOUT, TestCluster, final_checks, options, replace_file, test, until,
 };
@@ -206,9 +206,10 @@ fn rights(cluster: &TestCluster) -> Result<(), Failed> {
     chat(cluster, "--certs=certs/client-ann")?.success()?;
     let why = "only admins may act on behalf of another user, such as \"bob\"";
     chat(cluster, "--certs=certs/client-ann --name=bob")?.fails(FORBIDDEN, why)?;
-    as_ann("retention --before=1")?.fails(FORBIDDEN, "only admins may view or change")?;
+    as_ann("retention --yes --before=1")?.fails(FORBIDDEN, "only admins may view or change")?;
     as_ann("handover")?.fails(FORBIDDEN, "only admins may transfer leadership")?;
-    as_ann("bench --seconds=1 --clients=1")?.success().map(drop)
+    as_ann("bench")?.fails(USAGE, "only admins can check")?;
+    as_ann("bench --yes --seconds=1 --clients=1")?.success().map(drop)
 }
 
 /// Checks that commands without a certificate report the refusal of the nodes that run, and not

@@ -61,7 +61,7 @@ async fn cut(cluster: &TestCluster) -> Result<(), Failed> {
     };
     cluster.send("first\n")?;
     let before = first_entry()?;
-    shell(cluster, "indelible retention --max-bytes 1MiB")?.success()?;
+    shell(cluster, "indelible retention --yes --max-bytes 1MiB")?.success()?;
     cluster.send(&format!("{}\n", "x".repeat(50_000)).repeat(40))?;
     until("the history is cut", async || Ok(first_entry()? != before)).await
 }

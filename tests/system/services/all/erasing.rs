@@ -27,7 +27,7 @@ pub(super) async fn leaves_no_byte() -> Result<(), Failed> {
     let mut old = running(1).await?;
     say(&old, &format!("{SECRET}, in history that is cut"))?;
     let first = say(&old, "hello")?;
-    output(&old, &format!("retention --before {first}"))?;
+    output(&old, &format!("retention --yes --before {first}"))?;
     let secret = say(&old, SECRET)?;
     Room::open(&old).hide(secret).await?;
     say(&old, "oops")?;

@@ -51,7 +51,7 @@ fn compare(clients: u32) -> Result<(), Failed> {
 
 fn rate(service: &str, flags: &str) -> Result<f64, Failed> {
     let folder = data()?;
-    let mut bench = indelible(&format!("bench --json --service={service} {flags}"));
+    let mut bench = indelible(&format!("bench --yes --json --service={service} {flags}"));
     let output = bench.arg("--data").arg(folder.path()).run()?.prints(0, "")?;
     Ok(output.json()["rate"].as_f64().ok_or("no rate")?)
 }

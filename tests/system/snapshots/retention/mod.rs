@@ -52,7 +52,7 @@ fn size(cluster: &TestCluster, node: NodeId, folder: &str) -> Result<u64, Failed
 
 /// Runs `retention`, and returns the first slot that it prints.
 fn retain(cluster: &TestCluster, flags: &str) -> Result<u64, Failed> {
-    let out = cluster.command(&format!("retention {flags}")).run()?.success()?;
+    let out = cluster.command(&format!("retention --yes {flags}")).run()?.success()?;
     let first = out.lines().find_map(|line| line.strip_prefix("first slot"));
     Ok(first.ok_or(out.as_str())?.trim().parse()?)
 }
@@ -88,7 +88,7 @@ fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
 /// appears for a cluster without topics or for a command that deletes nothing.
 async fn topic_warning() -> Result<(), Failed> {
     let warns = |cluster: &TestCluster, flags: &str| -> Result<bool, Failed> {
-        let out = cluster.command(&format!("retention {flags}")).run()?.success()?;
+        let out = cluster.command(&format!("retention --yes {flags}")).run()?.success()?;
         Ok(out.contains("deletes the events of every topic"))
     };
     let all = TestCluster::running(1, &[]).await?;
@@ -126,7 +126,7 @@ async fn cut_once() -> Result<(), Failed> {
     cluster.up().await?;
     write(&cluster, 100, 50_000)?;
     cluster.command("retention").run()?.prints(0, "keep everything\nfirst slot  0\n")?;
-    cluster.command("retention --before=90").run()?.prints(0, "90 of 100 entries, 4.5 MB")?;
+    cluster.command("retention --yes --before=90").run()?.prints(0, "90 of 100 entries, 4.5 MB")?;
     for node in NODES {
         until("the files go", async || Ok(size(&cluster, node, "archive")? < 1_600_000)).await?;
     }
@@ -215,18 +215,21 @@ async fn refusals() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     NODES[..2].iter().try_for_each(|node| cluster.start(*node))?;
     cluster.wait_for_leader().await?;
-    cluster.command("retention --max-age=1d").run()?.fails(CONFIG, "remove unreachable node 2")?;
+    cluster
+        .command("retention --yes --max-age=1d")
+        .run()?
+        .fails(CONFIG, "remove unreachable node 2")?;
     cluster.up().await?;
-    let beyond = async || cluster.command("retention --before=999").run()?.fails(CONFIG, "");
+    let beyond = async || cluster.command("retention --yes --before=999").run()?.fails(CONFIG, "");
     until("node 2 is known", async || {
         Ok(beyond().await?.err.contains("is beyond the end of the log"))
     })
     .await?;
-    cluster.command("retention --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
+    cluster.command("retention --yes --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
 
     let polls = TestCluster::running_as(1, &[], only(Service::Poll)).await?;
     polls
-        .command("retention --max-age=1d")
+        .command("retention --yes --max-age=1d")
         .run()?
         .fails(CONFIG, "may still need old poll results")
         .map(drop)

@@ -228,7 +228,7 @@ async fn cut_history() -> Result<(), Failed> {
         let mut tab = early.tab(json!({})).await?;
         cluster.send("one\ntwo\nthree\n")?;
         let first = tab.lines_until("three").await?[2][0].clone();
-        cluster.command(&format!("retention --before={first}")).run()?.success()?;
+        cluster.command(&format!("retention --yes --before={first}")).run()?.success()?;
         assert_eq!(tab.next("begins").await?, first);
         for web in [early, Web::of(&[&cluster], "")?] {
             let mut tab = web.tab(json!({})).await?;

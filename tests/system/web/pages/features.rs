@@ -53,7 +53,7 @@ pub(super) async fn features() -> Result<(), Failed> {
 /// Fails if a link to a line that retention has cut calls the line hidden, or gets no answer.
 fn cut_line(cluster: &TestCluster, browser: &Browser, address: &str) -> Result<(), Failed> {
     let first = browser.say("the first that stays")?;
-    cluster.command(&format!("retention --before={first}")).run()?.success()?;
+    cluster.command(&format!("retention --yes --before={first}")).run()?.success()?;
     browser.sees("#begins", "")?;
     browser.go(&format!("{address}#20"))?;
     browser.sees("#notices", "Message 20 was removed")?;
