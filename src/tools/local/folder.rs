@@ -1,8 +1,8 @@
 //! The folder of a run, with stores, logs and the cluster file. It is removed when the run ends.
 //!
 //! A run locks the file `lock` in its folder. If nobody holds that lock, the run was killed, and
-//! the next run on the same base removes the folder. With `keep` the folder stays, and its lock
-//! file is removed: no later run mistakes the folder for a leftover.
+//! the next run on the same base removes the folder. A folder with `keep` never has a lock file, so
+//! no later run mistakes it for a leftover, however its run ends.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,10 +16,10 @@ use rustix::process::geteuid;
 #[derive(Debug)]
 pub struct RunFolder {
     path: PathBuf,
-    keep: bool,
     /// Whether this run created the parent folder, too.
     has_made_base: bool,
-    _lock: File,
+    /// The lock on a folder that is removed with its run; `None` with `keep`.
+    lock: Option<File>,
 }
 
 const PREFIX: &str = "run-";
@@ -74,8 +74,9 @@ impl RunFolder {
             let prefix = format!("{prefix}{}-", std::process::id());
             let folder =
                 tempfile::Builder::new().prefix(&prefix).rand_bytes(4).tempdir_in(&base)?;
-            if let Some(lock) = take_lock(folder.path())? {
-                return Ok(RunFolder { path: folder.keep(), keep, has_made_base, _lock: lock });
+            let lock = if keep { None } else { take_lock(folder.path())? };
+            if keep || lock.is_some() {
+                return Ok(RunFolder { path: folder.keep(), has_made_base, lock });
             }
         }
         let base = base.display();
@@ -87,12 +88,10 @@ impl RunFolder {
 
 impl Drop for RunFolder {
     fn drop(&mut self) {
-        // Errors are ignored: the next run removes what is left now.
-        let _ = if self.keep {
-            fs::remove_file(self.path.join(LOCK))
-        } else {
-            fs::remove_dir_all(&self.path)
-        };
+        if self.lock.is_some() {
+            // Errors are ignored: the next run removes what is left now.
+            let _ = fs::remove_dir_all(&self.path);
+        }
         if self.has_made_base
             && let Some(base) = self.path.parent()
         {
@@ -195,6 +194,22 @@ mod tests {
         drop(folder);
         drop(RunFolder::create(base.path(), false).expect("the next run"));
         assert!(path.join("node-0.log").exists());
+    }
+
+    /// Fails if a folder is marked as kept only at the end of its run, which a signal prevents.
+    #[test]
+    fn the_retained_folder_of_a_killed_run_is_not_removed() {
+        let base = tempfile::tempdir().expect("a base");
+        for keep in [true, false] {
+            let mut folder = RunFolder::create(base.path(), keep).expect("a folder");
+            let log = folder.path().join("node-0.log");
+            fs::write(&log, "hello").expect("content");
+            // A killed process releases its lock, and runs no destructor.
+            drop(folder.lock.take());
+            std::mem::forget(folder);
+            drop(RunFolder::create(base.path(), false).expect("the next run"));
+            assert_eq!(log.exists(), keep);
+        }
     }
 
     #[test]
