@@ -35,8 +35,6 @@ pub(crate) fn update(
     present: &Present,
     id: Option<ClusterId>,
 ) -> Result<bool, Error> {
-    let failed = |error| cluster::Error::Io { path: path.to_owned(), error };
-    let unrevisable = |reason| Error::Unrevisable { path: path.to_owned(), reason };
     let bytes = match if path.exists() { Some(path) } else { source } {
         Some(old) => {
             let (listed, _) = Cluster::read_with_id(old)?;
@@ -44,24 +42,47 @@ pub(crate) fn update(
             if found != wanted {
                 return Err(Error::OtherCluster { path: old.to_owned(), found, wanted });
             }
-            fs::read(old).map_err(failed)?
+            fs::read(old).map_err(|error| io_error(path, error))?
         }
         None => present.cluster.to_toml().into(),
     };
-    let before = text::decode(&bytes).map_err(|error| unrevisable(error.to_string()))?;
-    let after = cluster::revise(&before, &present.cluster, present.configuration());
-    let mut after = after.map_err(unrevisable)?;
-    if let Some(id) = id {
-        after = cluster::with_id(&after, &id.to_string()).map_err(unrevisable)?;
-    }
+    rewrite(path, &bytes, |text| {
+        let text = cluster::revise(text, &present.cluster, present.configuration())?;
+        match id {
+            Some(id) => cluster::with_id(&text, &id.to_string()),
+            None => Ok(text),
+        }
+    })
+}
+
+/// Writes `id` into the file at `path`, unless the file has an ID.
+pub(crate) fn pin(path: &Path, id: ClusterId) -> Result<(), Error> {
+    let (_, None) = Cluster::read_with_id(path)? else { return Ok(()) };
+    let bytes = fs::read(path).map_err(|error| io_error(path, error))?;
+    rewrite(path, &bytes, |text| cluster::with_id(text, &id.to_string())).map(drop)
+}
+
+/// Writes the edited text of `bytes` to `path`. Returns `false` if the file was up to date.
+fn rewrite(
+    path: &Path,
+    bytes: &[u8],
+    edit: impl FnOnce(&str) -> Result<String, String>,
+) -> Result<bool, Error> {
+    let unrevisable = |reason| Error::Unrevisable { path: path.to_owned(), reason };
+    let before = text::decode(bytes).map_err(|error| unrevisable(error.to_string()))?;
+    let mut after = edit(&before).map_err(unrevisable)?;
     if path.exists() && before == after {
         return Ok(false);
     }
     if bytes.windows(2).any(|pair| pair == b"\r\n") {
         after = after.replace('\n', "\r\n");
     }
-    replace(path, &after).map_err(failed)?;
+    replace(path, &after).map_err(|error| io_error(path, error))?;
     Ok(true)
+}
+
+fn io_error(path: &Path, error: io::Error) -> cluster::Error {
+    cluster::Error::Io { path: path.to_owned(), error }
 }
 
 /// Replaces the content of a file, preserving its owner and permissions. Follows symbolic links.

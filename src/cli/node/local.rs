@@ -3,6 +3,7 @@
 pub(crate) mod commit;
 mod exit_reason;
 mod gateway;
+mod pin;
 mod recording;
 mod revival;
 
@@ -41,7 +42,8 @@ use crate::tools::local::process::{Output, Process};
 /// Run a whole cluster on this machine.
 ///
 /// The first run creates a directory with a cluster file, `cluster.toml`, and a store for each
-/// member. Later runs reuse them. Ctrl-C stops all members and keeps the directory.
+/// member. Later runs reuse them. Ctrl-C stops all members and keeps the directory. `local` writes
+/// the cluster ID to the cluster file, so that clients reject any other cluster on the same ports.
 ///
 /// Each member runs as a separate process and logs to a file in the directory. Kill one to see how
 /// the others continue: `local` prints the command that restarts it. With --web or --api, `local`
@@ -176,6 +178,12 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
             write_line(&line)?;
             std::future::pending().await
         };
+        let mut is_pin_pending = true;
+        let pinning = async {
+            pin::when_settled(&args.dir, &cluster).await;
+            is_pin_pending = false;
+            std::future::pending().await
+        };
         let ending = CancellationToken::new();
         let watching = async {
             let _ends_the_gateway = ending.drop_guard_ref();
@@ -183,6 +191,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
                 biased;
                 _ = interrupted => Ok(()),
                 Some(()) = terminal_closed => Ok(()),
+                never = pinning => never,
                 failed = supervising => failed,
             }
         };
@@ -194,6 +203,10 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         journal.record_end("The cluster is shutting down, so the run ends here.");
         stop(nodes).await;
         let _ = timeout(STOP_TIMEOUT, revival::stop(&args.dir, &cluster)).await;
+        if is_pin_pending {
+            // The members may have settled the ID just before they stopped.
+            pin::if_settled(&args.dir, &cluster);
+        }
         for NodeId(id) in members_with_open_store(&args.dir, &cluster) {
             logging::print_warning(&format!(
                 "node {id} is still running; stop it from the terminal or program that started it"

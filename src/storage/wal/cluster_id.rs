@@ -49,6 +49,13 @@ impl StoredId {
         }
     }
 
+    /// Like [`StoredId::read`], for whichever store is in the folder. The store may be in use.
+    #[cfg(feature = "cli")]
+    pub(crate) fn of_store(folder: &Path) -> Result<StoredId, Error> {
+        let (identity, _) = super::Identity::read(&folder.join("identity"))?;
+        StoredId::read(folder, identity.incarnation)
+    }
+
     /// Replaces the file durably.
     pub(crate) fn write(&self, folder: &Path, store: Incarnation) -> Result<(), Error> {
         FILE.write(&folder.join(FILE_NAME), &(store, self))

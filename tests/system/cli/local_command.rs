@@ -24,6 +24,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("cli::local_command::mistakes_get_a_remedy", mistakes),
         test("cli::local_command::local_runs_until_its_last_member_exits", restarted),
         test("cli::local_command::a_gateway_keeps_local_running_without_members", gateway_stays),
+        test("cli::local_command::clients_reject_another_cluster_on_the_same_port", same_port),
         test("cli::local_command::sighup_reloads_the_secrets", hangup),
     ]
 }
@@ -53,6 +54,50 @@ fn typed(folder: &Path, line: &str) -> Result<Command, Failed> {
     let mut command = indelible(line.rsplit_once("indelible ").ok_or("a command")?.1);
     command.current_dir(folder);
     Ok(command)
+}
+
+/// Fails if a write for a stopped cluster lands in its running twin, or if the pinned ID keeps
+/// `local` from starting again: as it is, without the ID, or after its directory is deleted.
+async fn same_port() -> Result<(), Failed> {
+    let (folder, ports) = (data()?, Ports::reserve(1)?);
+    let folder = folder.path();
+    let run = async |clone: &str| {
+        let line = format!("indelible local {clone}/team --members 1 --port {}", ports.port(0));
+        let (local, _, output) = start_with(folder, &line)?;
+        let read = || fs::read_to_string(folder.join(clone).join("team/cluster.toml"));
+        let is_pinned = |text: &String| text.contains("\ncluster_id = ");
+        let pinned =
+            until("the ID is pinned", async || Ok(Some(read()?).filter(is_pinned))).await?;
+        Ok::<_, Failed>((local, output, pinned))
+    };
+    let send = |clone: &str| {
+        let line = format!("indelible chat -f {clone}/team --name ann --wait 60s");
+        typed(folder, &line)?.run_with(format!("{clone}\n"))
+    };
+    let (first, _output, pinned) = run("first").await?;
+    assert_eq!(send("first")?.success()?, "0 ann: first\n");
+    first.stop(Signal::INT).await?;
+
+    let (second, _output, _) = run("second").await?;
+    send("first")?.fails(78, "was expected")?;
+    assert_eq!(send("second")?.success()?, "0 ann: second\n");
+    second.stop(Signal::INT).await?;
+
+    let lines = pinned.split_inclusive('\n');
+    let unpinned: String = lines.filter(|line| !line.starts_with("cluster_id")).collect();
+    for text in [&pinned, &unpinned] {
+        fs::write(folder.join("first/team/cluster.toml"), text)?;
+        let (first, _output, again) = run("first").await?;
+        assert_eq!(again, pinned);
+        assert!(send("first")?.success()?.starts_with("0 ann: first\n1 ann: first\n"));
+        first.stop(Signal::INT).await?;
+    }
+
+    fs::remove_dir_all(folder.join("first"))?;
+    let (first, _output, new) = run("first").await?;
+    assert_ne!(new, pinned);
+    assert_eq!(send("first")?.success()?, "0 ann: first\n");
+    first.stop(Signal::INT).await
 }
 
 async fn cluster() -> Result<(), Failed> {
