@@ -62,8 +62,8 @@ pub(super) use tied::{TiedArgs, run_tied};
 /// `lock` waits until it has acquired all the named locks, runs the command, and releases the locks
 /// when the command exits. Everything after `--` is the command, which receives its fencing token
 /// in INDELIBLE_LOCK_TOKEN. With a command, --json prints to stderr. Without a command, `lock`
-/// prints each lock with its fencing token and session ID, and exits. The locks are then held until
-/// you run `indelible unlock` or the lease (--ttl) expires.
+/// requires --ttl, prints each lock with its fencing token and session ID, and exits. The locks are
+/// then held until you run `indelible unlock` or the lease expires.
 ///
 /// While another session holds a lock, `lock` retries with random backoff. With --wait it joins a
 /// FIFO queue instead, and with --nowait it exits immediately. A request that would cause a
@@ -103,6 +103,7 @@ Examples:
   indelible lock backup -- rsync -a /home /mnt
   indelible lock --nowait -E 0 nightly -- ./report
   indelible lock a,b,c --wait 30s -- ./move
+  indelible lock maintenance --ttl 1h
   indelible lock ls
   indelible lock --script -
   printf 'lock x\\nlock y\\nunlock x\\n' | indelible lock --script -")]
@@ -160,10 +161,10 @@ pub(crate) struct SessionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
     /// Duration of the session's lease. If the cluster does not hear from this client for this
-    /// long, the session expires and its locks are released
-    #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
-    #[arg(help_heading = SESSION)]
-    ttl: humantime::Duration,
+    /// long, the session expires and its locks are released. Defaults to 10s, but is required to
+    /// acquire a lock without a command
+    #[arg(long, env = "INDELIBLE_TTL", value_name = "DUR", help_heading = SESSION)]
+    ttl: Option<humantime::Duration>,
     /// Exit with status 69 after this long without a response from a quorum
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "5s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
@@ -241,9 +242,10 @@ impl SessionArgs {
 
     /// Opens a session with these options. Must run inside a tokio runtime.
     fn open(&self, cluster: &Cluster) -> Result<LockClient, Failure> {
-        let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
+        let (ttl, timeout) = (self.ttl.map_or(TTL_DEFAULT, Into::into), *self.connect_timeout);
         if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-            let line = format!("--ttl {}: must be between 200ms and 30d", self.ttl);
+            let line =
+                format!("--ttl {}: must be between 200ms and 30d", humantime::format_duration(ttl));
             return Err(Failure::new(Status::Usage, line));
         }
         let label = Bytes::from(self.label.clone().unwrap_or_else(own_label));
@@ -288,6 +290,9 @@ impl SessionArgs {
     }
 }
 
+/// The time to live of a session that this process renews.
+const TTL_DEFAULT: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// Minimum time to live of a session, which must span four keep-alives.
 const TTL_MIN: std::time::Duration = std::time::Duration::from_millis(200);
 
@@ -314,6 +319,11 @@ fn run_lock(args: &LockArgs) -> Result<(), Failure> {
     if let Some(hint) = hint(args) {
         super::common::logging::print(&hint);
     }
+    if args.command.is_empty() && args.script.is_none() && args.session.ttl.is_none() {
+        let line = "`lock` without a command does not renew its lease; pass --ttl DUR to set how \
+                    long the lock is held, or pass a command after --";
+        return Err(Failure::new(Status::Usage, line));
+    }
     let runtime = super::runtime()?;
     let done = runtime.wait_for(async {
         if let Some(script) = &args.script {
@@ -337,8 +347,8 @@ fn hint(args: &LockArgs) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "indelible: note: acquiring a lock named {name:?}. Did you mean `{PROGRAM} lock {meant}`? \
-         If so, put any flags after the subcommand"
+        "indelible: note: {name:?} is the name of a lock here. Did you mean `{PROGRAM} lock \
+         {meant}`? If so, put any flags after the subcommand"
     ))
 }
 

@@ -127,11 +127,11 @@ pub(super) async fn locks() -> Result<(), Failed> {
         call("PUT", hold, "?ttl_ms=600000").await?.ok();
     }
     assert!(call("PUT", 256, "").await?.fails("429 limit").contains("indelible lock ls"));
-    cluster.command("lock one --label api").run()?.fails(DISK, "lock table is full")?;
+    cluster.command("lock one --ttl 10s --label api").run()?.fails(DISK, "lock table is full")?;
     call("POST", 0, "").await?.ok();
     assert_eq!(call("DELETE", 0, "").await?.status, 204);
     call("PUT", 257, "").await?.ok();
     // The table is full again, but has a reserve for other callers.
-    cluster.command("lock one --label ann").run()?.success()?;
+    cluster.command("lock one --ttl 10s --label ann").run()?.success()?;
     Ok(())
 }

@@ -167,7 +167,11 @@ async fn label() -> Result<(), Failed> {
     let mut holder = cluster.command("lock job --ttl 10m");
     holder.args(["--label", "nightly `indelible backup -f FILE`\u{1b}[2J"]).run()?.success()?;
     for job in [&[][..], &["--", "true"]] {
-        let output = cluster.command("lock job --nowait").args(job).env("PATH", BARE_PATH).run()?;
+        let output = cluster
+            .command("lock job --nowait --ttl 10s")
+            .args(job)
+            .env("PATH", BARE_PATH)
+            .run()?;
         output.fails(exit::BUSY, "nightly `indelible backup -f FILE`\\u{1b}[2J")?;
     }
 

@@ -95,7 +95,7 @@ async fn mistakes() -> Result<(), Failed> {
     terminal.exp_string("nothing was changed")?;
     assert!(!remove("7")?.exp_eof()?.contains("[y/N]"));
     for (line, name) in [("lock list -f cluster.toml", "list"), ("lock -f cluster.toml ls", "ls")] {
-        let output = cluster.offline(line).run()?.prints(0, name)?;
+        let output = cluster.offline(line).arg("--ttl=1m").run()?.prints(0, name)?;
         assert!(output.err.contains("mean `indelible lock ls`"), "{}", output.err);
     }
     Ok(())

@@ -54,7 +54,7 @@ fn empty() -> Result<(), Failed> {
     for (line, status, expected) in [
         (format!("status {address}"), UNAVAILABLE, "no quorum"),
         (format!("node {address} --id 0 --store none"), MISSING, "no store found"),
-        (format!("lock {address} a --connect-timeout 50ms"), UNAVAILABLE, ""),
+        (format!("lock {address} a --ttl 1m --connect-timeout 50ms"), UNAVAILABLE, ""),
     ] {
         let (command, _) = line.split_once(' ').ok_or("a command")?;
         let help = output(&[], &format!("{command} --help"))?.out;
@@ -116,7 +116,7 @@ fn flags_win() -> Result<(), Failed> {
         assert!(err.contains(expected), "{line}: {err}");
     }
     // These two options exclude each other in clap.
-    let line = format!("lock -n a {replicas} --service lock --connect-timeout 50ms");
+    let line = format!("lock -n a --ttl 1m {replicas} --service lock --connect-timeout 50ms");
     output(&[("INDELIBLE_LOCK_WAIT", "5s")], &line)?.fails(UNAVAILABLE, "").map(drop)
 }
 

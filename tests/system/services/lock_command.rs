@@ -188,7 +188,7 @@ async fn refusals() -> Result<(), Failed> {
         expect(&file, &words, code.parse()?, "", level)?;
     }
     expect(&file, &["lock", "a", "-w", "300ms", "--", "true"], exit::BUSY, "", "timed out: \"a\"")?;
-    let words = ["lock", "a", "-n", "--json"];
+    let words = ["lock", "a", "-n", "--ttl=1m", "--json"];
     let object: serde_json::Value =
         serde_json::from_str(&expect(&file, &words, exit::BUSY, "", "")?)?;
     assert_eq!(

@@ -386,7 +386,10 @@ async fn interactive() -> Result<(), Failed> {
         let route = format!("sending request 1 (lock y) to replica {replica}");
         expect(&file, &["lock", "y", "--route", replica, "-v", "--", "true"], 0, "", &route)?;
     }
-    let quiet = command(&file, &["lock", "z"]).run()?;
+    // Nothing would renew this lock, so there is no default lease.
+    expect(&file, &["lock", "z"], exit::USAGE, "", "pass --ttl")?;
+    expect(&file, &["show", "z"], 1, "is free", "")?;
+    let quiet = command(&file, &["lock", "z"]).env("INDELIBLE_TTL", "1m").run()?;
     assert!(quiet.status == 0 && quiet.err.is_empty(), "{quiet:?}");
     Ok(())
 }

@@ -37,11 +37,11 @@ async fn warnings() -> Result<(), Failed> {
     let cases = [
         ("lock job --json", "-- true", true),
         ("lock job --json --log=debug", "-- true", true),
-        ("lock job --json --verbose", "", true),
+        ("lock job --ttl=1m --json --verbose", "", true),
         ("lock ls --json --verbose", "", true),
         ("show job --json --verbose", "", true),
         ("lock job", "-- true", false),
-        ("lock job --json", "", false),
+        ("lock job --ttl=1m --json", "", false),
         ("lock ls --json", "", false),
     ];
     for (line, end, is_json) in cases {
@@ -85,7 +85,7 @@ async fn notes() -> Result<(), Failed> {
     fs::write(cluster.path("script"), "lock a,b\n")?;
     for (line, end, level) in [
         ("lock --script=script", "", "WARN"),
-        ("lock status", "", "INFO"),
+        ("lock status --ttl=1m", "", "INFO"),
         ("lock job", "-- /no/such/program", "ERROR"),
     ] {
         let mut command =
