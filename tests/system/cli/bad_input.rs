@@ -49,7 +49,7 @@ async fn huge_files() -> Result<(), Failed> {
         format!(
             "{{\"started\":{{\"node\":0,\"incarnation\":1,\"promised\":null,\"chain\":null,\
              \"mark\":0,\"pledges\":0,\"incarnations\":[],\"applied\":0,\"members\":{members}}}}}\n\
-             {{\"at\":{at}}}\n"
+             {{\"details\":{{\"has_receipts\":true}}}}\n{{\"at\":{at}}}\n"
         )
     };
     let learned = "{\"recorded\":[0,{\"learned\":{\"first\":0,\"end\":9000000000000}}]}\n";
@@ -68,7 +68,7 @@ async fn huge_files() -> Result<(), Failed> {
         ("replay --scene zeros", DISK, "larger than the limit of 1 MiB"),
         ("replay --trace /dev/zero", DISK, "longer than 1048576 bytes"),
         ("audit --trace zeros", DISK, "longer than 1048576 bytes"),
-        ("replay --trace late.trace", DISK, "line 2: the timestamp is after the year 9999"),
+        ("replay --trace late.trace", DISK, "line 3: the timestamp is after the year 9999"),
         ("replay --trace wide.trace", DISK, "can show at most 64"),
         ("replay --trace unsynced.trace", DISK, "more than 50000 records between fsyncs"),
     ] {
