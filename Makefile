@@ -15,12 +15,12 @@ BINARY := target/release/indelible
 RELEASE_PROGRAM := INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY)
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
-RELEASES := tests/released/releases.txt
+PREVIOUS_RELEASE = $(shell awk 'END { print $$2 }' tests/released/releases.txt)
 
 .PHONY: build run demo test unit-tests integration-tests doc-tests test-again test-build \
 	test-subject seeds cases lint lint-scripts tools \
 	quick check licenses soak sim api-schema sabotage bench measure \
-	man released released-all dist clean help
+	man released dist clean help
 
 ## Builds the release binary, target/release/indelible (the default).
 build:
@@ -105,7 +105,7 @@ test-subject: $(TIER_BUILD)
 
 ## Builds the tests without running them (part of `make test`).
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
-test-build: | $(filter released released-all,$(MAKECMDGOALS))
+test-build: | $(filter released,$(MAKECMDGOALS))
 	$(BUILD_TESTS)
 
 ## Runs the simulator with many seeds (part of `make test COUNTS=full`).
@@ -156,8 +156,8 @@ licenses:
 
 ## Runs all tests with maximum iterations and a new seed, then the model checker.
 # The first line of output has the seed, and `make soak INDELIBLE_SEED=n` repeats a run. Add each
-# failure as a regression test. The upgrades start from every release, which needs the git history.
-soak: build released-all
+# failure as a regression test. The upgrade tests need the git history.
+soak: build released
 	@seed=$${INDELIBLE_SEED:-$$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}; \
 	echo "soak test seed: INDELIBLE_SEED=$$seed"; \
 	export INDELIBLE_SOAK=1 INDELIBLE_COUNTS=full INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed \
@@ -254,17 +254,9 @@ man: build
 	@CARGO=$(CARGO) packaging/third-party-licenses > $(SHARE)/LICENSE-THIRD-PARTY
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
-# Builds the releases whose last column in the table is this target. All builds write the same file
-# before they move it, so they must run one at a time.
-BUILD_RELEASES = for commit in $$(awk '/^[0-9]/ && $$4 == "$@" { print $$2 }' $(RELEASES)); do \
-	$(MAKE) --no-print-directory target/released/indelible-$$commit || exit; done
-## Builds the newest releases from the git history, for the upgrade tests.
-# Releases are built with today's dependencies, and again when those change.
-released:
-	+@$(BUILD_RELEASES)
-## Builds all releases from the git history.
-released-all: released
-	+@$(BUILD_RELEASES)
+## Builds the previous release from the git history, for the upgrade tests.
+# The release is built with today's dependencies, and again when those change.
+released: target/released/indelible-$(PREVIOUS_RELEASE)
 target/released/indelible-%: Cargo.toml Cargo.lock
 	CARGO_INCREMENTAL=0 CARGO=$(CARGO) tests/build-released $* $@
 

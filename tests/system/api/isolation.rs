@@ -18,7 +18,7 @@ use super::http_client::{ApiGateway, Http};
 use super::{formatted, running};
 use crate::snapshots::behind_link;
 use crate::support::need::Need;
-use crate::support::{Run, TestCluster, command, test, test_if, until};
+use crate::support::{Run, TestCluster, command, released, test, test_if, until};
 
 /// The gateway's limit on streams, and its limit on lock waits.
 const LIMIT: u64 = 256;
@@ -29,10 +29,6 @@ const REQUESTS_MAX: u64 = 512;
 /// The pause before a client repeats a request.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The client of release 0.7.0, from `git archive`. Python imports it from the archive.
-const RELEASED_CLIENT: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/python-client-0.7.0.zip");
-
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("api::isolation::a_client_keeps_its_lock_next_to_misbehaving_ones", async || {
@@ -42,7 +38,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("api::isolation::a_stalled_leader_causes_no_rejected_renewal", stalled_leader),
         test("api::isolation::pollers_of_large_events_block_no_lock_or_register", large_events),
         test_if(
-            "api::isolation::the_python_client_of_0_7_waits_for_a_busy_lock",
+            "api::isolation::the_released_python_client_waits_for_a_busy_lock",
             &[Need::Program(PYTHON)],
             released_client,
         ),
@@ -168,7 +164,7 @@ with Client(sys.argv[1], secret="payroll", timeout=120) as client, client.lock("
     let file = File::create(&output)?;
     let mut python = command(PYTHON, "-B -c");
     python.args([SCRIPT, &format!("http://{}", shared.payroll.address)]);
-    python.env("PYTHONPATH", RELEASED_CLIENT).env("no_proxy", "*");
+    python.env("PYTHONPATH", released::newest().python_client()).env("no_proxy", "*");
     python.stdout(file.try_clone()?).stderr(file);
     let waiting = async {
         let mut python = python.start()?;

@@ -1,5 +1,6 @@
 //! Tests with the `all` cluster that each release from 0.3.0 on wrote: its stores, its backup, and
-//! its API answers in `team.json`. The Python programs of a release run with today's client.
+//! its API answers in `team.json`. The Python programs of the previous release run with its own
+//! client and with today's.
 //!
 //! The tests fail if lines, hidden lines, names, polls, topics or a cut have a new layout under the
 //! same version, or if the API has lost a route or a field.
@@ -31,16 +32,15 @@ pub(super) fn tests() -> Vec<Trial> {
         tests.push(test_if(&name("resumes"), xz, move || stores(release.version)));
         tests.push(test_if(&name("is_restored"), xz, move || backup(release.version)));
     }
-    for release in released::since("0.6.0") {
-        let name = format!("api::released::the_python_programs_of_{}_run", release.label());
-        tests
-            .push(test_if(&name, &[Need::Program(PYTHON)], move || python_programs(release, None)));
-    }
-    for release in released::since("0.8.0") {
-        let name = format!("api::released::the_python_client_of_{}_works", release.label());
-        let run = move || python_programs(release, Some(release.python_client()));
-        tests.push(test_if(&name, &[Need::Program(PYTHON)], run));
-    }
+    let (python, previous) = (&[Need::Program(PYTHON)], released::newest());
+    tests.extend([
+        test_if("api::released::the_released_python_programs_run", python, || {
+            python_programs(previous, None)
+        }),
+        test_if("api::released::the_released_python_client_works", python, || {
+            python_programs(previous, Some(previous.python_client()))
+        }),
+    ]);
     tests
 }
 
@@ -78,12 +78,7 @@ async fn python_programs(
 
     cut(&cluster, http.publish("orders", "\"missed\"").await? + 1)?;
     let resumed = program("consume.py", &["orders", "position"]).run_async().await?;
-    let advice = released::wording(
-        release.program,
-        "Repair what depends on the events",
-        "Repair any state that depends on these events",
-    );
-    resumed.fails(1, advice).map(drop)
+    resumed.fails(1, "Repair any state that depends on these events").map(drop)
 }
 
 async fn stores(version: &str) -> Result<(), Failed> {

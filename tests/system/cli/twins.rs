@@ -1,7 +1,6 @@
 //! Tests of commands and clients whose addresses lead to another cluster of the same name.
 
 use std::fs;
-use std::path::Path;
 
 use indelible::client::{self, Client};
 use indelible::cluster::Cluster;
@@ -11,13 +10,9 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::api::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, UNAVAILABLE};
-use crate::support::need::Need;
-use crate::support::{
-    PROGRAM, Run, TestCluster, command, options, released, replace_file, test, test_if, until,
-};
+use crate::support::{Run, TestCluster, options, replace_file, test, until};
 
 pub(super) fn tests() -> Vec<Trial> {
-    let release = [Need::Released(released::release("0.4.0"))];
     vec![
         test("cli::twins::commands_never_mix_clusters", stale_addresses),
         test("cli::twins::irreversible_commands_need_an_unambiguous_cluster", final_orders),
@@ -25,7 +20,6 @@ pub(super) fn tests() -> Vec<Trial> {
         test("cli::twins::emptied_member_is_not_reported_as_foreign", emptied_member),
         test("cli::twins::only_the_expected_cluster_is_used", expected_id),
         test("cli::twins::a_client_keeps_to_its_first_cluster", running_client),
-        test_if("cli::twins::releases_work_without_an_id", &release, without_id),
     ]
 }
 
@@ -213,24 +207,4 @@ async fn running_client() -> Result<(), Failed> {
     Client::connect(cluster.cluster()).query(Vec::new().into()).await?;
     assert!(first.refusal().is_some() && first.status().borrow().connected.is_none());
     Ok(())
-}
-
-/// Fails if a released node is refused, or passes for a cluster with an expected id, or if a
-/// release cannot read the cluster file of a cluster that has an id.
-async fn without_id() -> Result<(), Failed> {
-    let release = released::release("0.4.0").program;
-    let mut cluster = TestCluster::formatted(1)?;
-    cluster.set_program_of(NodeId(0), Path::new(release));
-    cluster.up().await?;
-    cluster.send("one\n")?;
-    cluster.command("status").run()?.prints(0, "not settled, waiting for node 0 to be upgraded")?;
-    let mut chat = cluster.command(&format!("chat --cluster-id={:032}", 1));
-    chat.run()?.fails(CONFIG, "(which has no ID)")?;
-
-    cluster.shut_down(NodeId(0)).await?;
-    cluster.set_program_of(NodeId(0), Path::new(*PROGRAM));
-    cluster.up().await?;
-    let id = cluster.wait_for_id().await?;
-    cluster.command(&format!("members --write=new.toml --cluster-id={id}")).run()?.success()?;
-    command(release, "chat -f").arg(cluster.path("new.toml")).run()?.prints(0, "one").map(drop)
 }

@@ -1,29 +1,17 @@
 //! Tests of the cluster id between nodes: its agreement, and twin clusters with a stale address.
 
 use std::fs;
-use std::path::Path;
 
-use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::need::Need;
-use crate::support::{PROGRAM, TestCluster, only, options, released, test, test_if, until};
+use crate::support::{TestCluster, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let release = [Need::Released(released::release("0.4.0"))];
     vec![
         test("membership::cluster_id::id_survives_replacing_all_stores", outlasts_all_stores),
-        test("membership::cluster_id::stale_address_harms_neither_cluster", async || {
-            stale_address(Path::new(*PROGRAM)).await
-        }),
-        test_if(
-            "membership::cluster_id::same_name_cluster_of_0_4_does_no_harm",
-            &release,
-            async || stale_address(Path::new(released::release("0.4.0").program)).await,
-        ),
+        test("membership::cluster_id::stale_address_harms_neither_cluster", stale_address),
         test("membership::cluster_id::new_cluster_starts_despite_a_stale_address", founded_twin),
-        test_if("membership::cluster_id::an_upgrade_settles_an_id", &release, upgrade),
     ]
 }
 
@@ -97,25 +85,17 @@ async fn check_unharmed(clusters: [(&mut TestCluster, &str); 2]) -> Result<(), F
 }
 
 /// The twin has the newer stores, so without the check it tells the members that they are replaced,
-/// and they record its store. Fails if either side believes the other, also through the greeting of
-/// an earlier release.
-async fn stale_address(program_of_twin: &Path) -> Result<(), Failed> {
+/// and they record its store. Fails if either side believes the other.
+async fn stale_address() -> Result<(), Failed> {
     let mut own = TestCluster::by_addresses(3)?;
     own.up().await?;
     own.send("own\n")?;
     let mut twin = TestCluster::by_addresses(3)?;
-    ALL.into_iter().for_each(|node| twin.set_program_of(node, program_of_twin));
     twin.up().await?;
     twin.send("twin\n")?;
     take_address(&mut own, &mut twin).await?;
     assert!(twin.is_alive(MOVED), "{}", twin.log(MOVED));
-    let mut restart_order = [(&mut own, "own"), (&mut twin, "twin")];
-    // The twin has recorded the stale address. An earlier release adopts the member addresses in
-    // any greeting, so two of its nodes can lose each other if that address answers as they start.
-    if program_of_twin != Path::new(*PROGRAM) {
-        restart_order.reverse();
-    }
-    check_unharmed(restart_order).await
+    check_unharmed([(&mut own, "own"), (&mut twin, "twin")]).await
 }
 
 /// Fails if the running cluster takes the new store for a replacement, or if its calls stop that
@@ -133,30 +113,4 @@ async fn founded_twin() -> Result<(), Failed> {
     twin.start(NodeId(2))?;
     assert_ne!(settled_id(&twin, [1, 1, 1]).await?, own_id);
     check_unharmed([(&mut own, "own"), (&mut twin, "twin")]).await
-}
-
-/// Fails if an id is settled beside an earlier release, if none is after the last upgrade, or if
-/// the id ends downgrades.
-async fn upgrade() -> Result<(), Failed> {
-    let release = Path::new(released::release("0.4.0").program);
-    // The last upgrade of `all` activates a service version, which ends downgrades by itself.
-    let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
-    // Some callers of 0.4.0 do not bind their client id to their certificate.
-    cluster.expect_warnings(&["did not begin this session", "does not own this session"]);
-    ALL.into_iter().for_each(|node| cluster.set_program_of(node, release));
-    cluster.up().await?;
-    for node in ALL {
-        cluster.send("line\n")?;
-        assert!(ALL.iter().all(|node| !cluster.log(*node).contains(SETTLED)));
-        cluster.shut_down(node).await?;
-        cluster.set_program_of(node, Path::new(*PROGRAM));
-        cluster.up().await?;
-    }
-    settled_id(&cluster, [1, 1, 1]).await?;
-    cluster.shut_down(MOVED).await?;
-    cluster.set_program_of(MOVED, release);
-    cluster.kill(NodeId(0));
-    cluster.start(MOVED)?;
-    assert_eq!(cluster.send("line\n")?.lines().count(), 4);
-    Ok(())
 }

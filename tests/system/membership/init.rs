@@ -1,7 +1,6 @@
 //! Tests of `node --init`, which creates a store at the first start, and of the recovery of a
 //! member whose volume was emptied.
 
-use std::path::Path;
 use std::time::Duration;
 
 use indelible::paxos::NodeId;
@@ -9,10 +8,7 @@ use indelible::storage::wal::Store;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, USAGE};
-use crate::support::need::Need;
-use crate::support::{
-    PROGRAM, Run, TestCluster, command, released, replace_file, test, test_if, until,
-};
+use crate::support::{Run, TestCluster, replace_file, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -22,11 +18,6 @@ pub(crate) fn tests() -> Vec<Trial> {
             one_emptied,
         ),
         test("membership::init::only_founding_members_get_a_store", refused),
-        test_if(
-            "membership::init::init_works_with_0_2_members",
-            &[Need::Released(released::release("0.2.0"))],
-            beside_release,
-        ),
     ]
 }
 
@@ -130,34 +121,4 @@ async fn refused() -> Result<(), Failed> {
     cluster.node(NodeId(0), "--init").run_async().await?.fails(CONFIG, "indelible replace ID")?;
     assert!(!cluster.store(NodeId(0)).exists() && !cluster.store(NodeId(3)).exists());
     Ok(())
-}
-
-/// Fails if the release takes a waiting store for an ordinary one, or refuses one that has voted,
-/// or if the wait needs a message that the release does not know.
-async fn beside_release() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
-    let new = NodeId(0);
-    let release = Path::new(released::release("0.2.0").program);
-    ALL[1..].iter().for_each(|node| cluster.set_program_of(*node, release));
-    cluster.wipe(new)?;
-    cluster.set_flags_of(new, &INIT);
-    cluster.restart(&ALL[1..2]).await?;
-    wait_for_node_2(&mut cluster, &[new]).await?;
-    cluster.kill(new);
-    let mut released = command(release, "node --id=0 --store=node-0");
-    released.arg(&cluster.flag).current_dir(cluster.folder());
-    released.run_async().await?.fails(CONFIG, "format 2")?;
-
-    cluster.up().await?;
-    cluster.send("mixed\n")?;
-    cluster.shut_down(new).await?;
-    cluster.set_program_of(new, release);
-    cluster.set_flags_of(new, &[]);
-    cluster.up().await?;
-
-    cluster.wipe(new)?;
-    cluster.set_program_of(new, Path::new(*PROGRAM));
-    cluster.set_flags_of(new, &INIT);
-    cluster.start(new)?;
-    is_refused(&mut cluster, new).await
 }

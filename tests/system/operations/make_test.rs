@@ -113,7 +113,7 @@ fn failures() -> Result<(), Failed> {
         "make test-again ARGS='--lib -- --exact tests::fails --include-ignored' COUNTS=full\n",
         "FAILED: membership::given_id::an_emptied_founder\n    not within 60s: the node ends\n",
         "ARGS='--test system -- --exact membership::given_id::an_emptied_founder'",
-        "skipped tests:\n   1 needs an older release",
+        "skipped tests:\n   1 needs the previous release",
         "\n   1 with #[ignore]\n",
     ];
     for (unit, failed) in

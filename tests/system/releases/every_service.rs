@@ -38,7 +38,7 @@ struct Visit {
 
 impl Users {
     pub(super) async fn begin(cluster: &TestCluster, program: &str) -> Result<Users, Failed> {
-        // Only the newest version of `all` keeps events.
+        // Earlier versions of `all` keep no events.
         until("version 3 is active", async || {
             let status = command_on(program, cluster, "status").run_async().await?;
             Ok(status.out.contains("service version 3 is active"))

@@ -1,8 +1,7 @@
-//! Tests of compatibility with earlier releases: their stores, the programs written against them,
-//! and rolling upgrades.
+//! Tests of compatibility: the stores of all earlier releases, the programs written against the
+//! previous release, and rolling upgrades from it.
 
-mod callers_of_0_3;
-mod cut_history;
+mod documented_paths;
 mod every_service;
 mod formats;
 pub(crate) mod programs;
@@ -13,14 +12,7 @@ mod way_back;
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [
-        callers_of_0_3::tests(),
-        cut_history::tests(),
-        formats::tests(),
-        programs::tests(),
-        stores::tests(),
-        upgrade::tests(),
-        way_back::tests(),
-    ];
+    let parts =
+        [formats::tests(), programs::tests(), stores::tests(), upgrade::tests(), way_back::tests()];
     parts.into_iter().flatten().collect()
 }

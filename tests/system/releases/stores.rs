@@ -24,7 +24,6 @@ use std::process::{Command, Stdio};
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
-use indelible::wire::protocol::CHANGING;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
@@ -51,7 +50,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             test_if(&name("poll_cluster_resumes"), xz, move || polls(version)),
             test_if(&name("reading_modifies_no_file"), reader, move || read_only(version)),
         ]);
-        if release.protocol >= CHANGING {
+        // The first release had neither membership changes nor backups.
+        if version != "0.1.0" {
             tests.extend([
                 test_if(&name("reconfigured_cluster_resumes"), network, move || {
                     reconfigured(version)
@@ -123,10 +123,7 @@ async fn backup(version: &str) -> Result<(), Failed> {
 /// gone, or if its help no longer lists the flag.
 fn flags() -> Result<(), Failed> {
     let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    let mut listed = String::new();
-    for release in released::since("0.2.0") {
-        listed += &fs::read_to_string(release.fixture("flags.txt"))?;
-    }
+    let listed = fs::read_to_string(released::newest().fixture("flags.txt"))?;
     for line in listed.lines() {
         let (command, flag) = line.split_at(line.find("--").unwrap_or(line.len()));
         commands.entry(command.trim()).or_default().extend(flag.split_whitespace());
@@ -148,9 +145,9 @@ fn flags() -> Result<(), Failed> {
 async fn locks(version: &str) -> Result<(), Failed> {
     let mut fixture = Fixture::unpack(version, "vault")?;
     fixture.start().await?;
-    assert_eq!(fixture.output("ls")?, fixture.recorded("ls")?);
+    assert_eq!(fixture.output("lock ls")?, fixture.recorded("ls")?);
     let holder = |text: &str| text.split("its session has").next().map(str::to_owned);
-    assert_eq!(holder(&fixture.output("show keep")?), holder(&fixture.recorded("show")?));
+    assert_eq!(holder(&fixture.output("lock show keep")?), holder(&fixture.recorded("show")?));
     let held = fixture.command("lock another").args(["--", "echo", "held"]).run()?;
     assert_eq!(held.success()?, "held\n");
     fixture.stop_and_audit().await

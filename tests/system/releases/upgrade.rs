@@ -1,19 +1,16 @@
-//! Tests of upgrades from each release, node by node and under load. The continuous integration
-//! builds only the newest releases, and `make soak` all of them.
+//! The rolling upgrade from the previous release, node by node and under load.
 //!
 //! The released program formats the stores, and clients of both releases use every mix of nodes.
-//! Each release leads once while it is in the minority. One node is upgraded after a SIGKILL.
-//! Another returns to the released program after a clean stop, and is upgraded again. Upgraded
-//! nodes have certificates, and encrypt what the others understand. At the end all replicas must
-//! have executed the same log. The audits of both programs must prove from the disks that no
-//! acknowledged message is missing.
+//! Each release leads once while it is in the minority, and catches up once through a snapshot from
+//! the other release. Before the last member is upgraded, one node returns to the released program
+//! after a clean stop, and another after a SIGKILL. Upgraded nodes have certificates, and encrypt
+//! what the others understand. Each program also adds a node, removes it, and takes a backup.
 //!
-//! From release 0.2.0 on, each program also joins a cluster of the other one through a snapshot,
-//! takes a backup of it, and removes a member. The members change in a mixed cluster, too.
+//! At the end, all replicas must have executed the same log, and the audit must find every
+//! acknowledged message on the disks.
 //!
-//! The tests fail if a hello offers only the newest protocol, if a released node or client gets a
-//! message that it does not know, or if a store that was closed cleanly has a record or a tail that
-//! the released program cannot read.
+//! The test fails if a released node or client gets a message that it does not know, or if either
+//! program cannot read the other's store or snapshot.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -24,14 +21,13 @@ use indelible::paxos::{NodeId, Slot};
 use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Options;
 use indelible::tools::local::ports::Ports;
-use indelible::wire::protocol::CHANGING;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;
 use crate::support::released::{self, Release};
 use crate::support::{
-    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, exit, final_checks, history, options,
-    test_if, until,
+    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, final_checks, history, options, test_if,
+    until,
 };
 
 const NODES: u16 = 3;
@@ -40,11 +36,9 @@ const NODES: u16 = 3;
 const PACE: [&str; 2] = ["--snapshot-every=200", "--margin-slots=50"];
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let from = |release: &'static Release| {
-        let name = format!("releases::upgrade::from_{}_node_by_node", release.label());
-        test_if(&name, &[Need::Released(release)], move || upgrade(release))
-    };
-    released::all().iter().map(from).collect()
+    let release = released::newest();
+    let name = "releases::upgrade::rolling_upgrade_under_load_loses_nothing";
+    vec![test_if(name, &[Need::Released(release)], move || upgrade(release))]
 }
 
 /// A cluster under load, with the list of its upgraded nodes.
@@ -59,31 +53,25 @@ struct Upgrade {
 async fn upgrade(release: &Release) -> Result<(), Failed> {
     let released = release.program;
     let mut it = start(release).await?;
-    let can_reconfigure = release.protocol >= CHANGING;
-    if can_reconfigure {
-        it.works_with(*PROGRAM, NODES).await?;
-    }
-    let old_leader = it.cluster.wait_for_leader().await?;
-    let [first, second] = [1, 2].map(|step| NodeId((old_leader.0 + step) % NODES));
+    it.works_with(*PROGRAM, NODES).await?;
+    let last = it.cluster.wait_for_leader().await?;
+    let [first, second] = [1, 2].map(|step| NodeId((last.0 + step) % NODES));
 
-    it.replace(first, true).await?;
+    it.restart_through_a_snapshot(first, true).await?;
     it.shows_versions(release.version).await?;
     it.let_lead(true).await?;
-    if can_reconfigure {
-        it.works_with(*PROGRAM, NODES + 1).await?;
-    } else {
-        it.refuses_removal(second, old_leader).await?;
-    }
+    it.works_with(released, NODES + 1).await?;
     it.replace(first, false).await?;
     it.replace(first, true).await?;
 
     it.cluster.kill(second);
     it.replace(second, true).await?;
+    it.restart_through_a_snapshot(last, false).await?;
     it.let_lead(false).await?;
-    it.replace(old_leader, true).await?;
-    if can_reconfigure {
-        it.works_with(released, NODES + 2).await?;
-    }
+    it.cluster.kill(second);
+    it.replace(second, false).await?;
+    it.replace(second, true).await?;
+    it.replace(last, true).await?;
 
     let Upgrade { mut cluster, storm, .. } = it;
     let acknowledged = final_checks::settle(storm, &mut cluster, TIMEOUT).await?;
@@ -91,9 +79,7 @@ async fn upgrade(release: &Release) -> Result<(), Failed> {
     for node in cluster.alive() {
         cluster.shut_down(node).await?;
     }
-    for program in [released, *PROGRAM] {
-        proof::prove(Path::new(program), &cluster, &acknowledged)?;
-    }
+    proof::prove(Path::new(*PROGRAM), &cluster, &acknowledged)?;
     eprintln!("upgrade: {} acknowledged", acknowledged.len());
     Ok(())
 }
@@ -108,9 +94,7 @@ async fn start(release: &Release) -> Result<Upgrade, Failed> {
         cluster.wipe(NodeId(id))?;
         run(&cluster, released, &format!("format --id={id} --store=node-{id}")).await?.success()?;
     }
-    if release.protocol >= CHANGING {
-        cluster.set_flags(&PACE);
-    }
+    cluster.set_flags(&PACE);
     cluster.up().await?;
     let storm = Storm::start(cluster.cluster(), 4);
     let it = Upgrade { released, cluster, storm, upgraded: [false; NODES as usize] };
@@ -133,6 +117,26 @@ impl Upgrade {
         self.upgraded[usize::from(node.0)] = upgraded;
         self.cluster.restart(&[node]).await?;
         self.serves_both().await
+    }
+
+    /// Like [`Upgrade::replace`], but the node stays down until it needs a snapshot. Both other
+    /// nodes run the other release, so the snapshot comes from that release.
+    async fn restart_through_a_snapshot(
+        &mut self,
+        node: NodeId,
+        upgraded: bool,
+    ) -> Result<(), Failed> {
+        let mut others = (0..NODES).filter(|id| *id != node.0);
+        assert!(others.all(|id| self.upgraded[usize::from(id)] != upgraded));
+        self.cluster.shut_down(node).await?;
+        let end = history::end(&mut self.cluster).await;
+        history::all_show(&mut self.cluster, 2, |status| status.trimmed > end).await?;
+
+        let transfers = |it: &TestCluster| it.log(node).matches("snapshot transfer ended").count();
+        let before = transfers(&self.cluster);
+        self.replace(node, upgraded).await?;
+        until("the snapshot arrives", async || Ok(transfers(&self.cluster) > before)).await?;
+        history::all_show(&mut self.cluster, NODES.into(), |status| status.applied > end).await
     }
 
     /// Kills the current leader until a node of the wanted release leads. The next node in the ring
@@ -167,12 +171,7 @@ impl Upgrade {
             let log = cluster.log(node);
             assert!(joiner.is_alive(), "{program} joins: {log}");
             let has_snapshot = !history::snapshots(&cluster.store(node)).is_empty();
-            let promoted = released::wording(
-                program,
-                "this node votes from slot ",
-                "this node is now a voting member (promoted at slot ",
-            );
-            Ok(log.contains(promoted) && has_snapshot)
+            Ok(log.contains("this node is now a voting member") && has_snapshot)
         })
         .await?;
         self.serves_both().await?;
@@ -180,13 +179,6 @@ impl Upgrade {
             run(cluster, program, line).await?.success()?;
         }
         Ok(())
-    }
-
-    /// Checks that `removed` stays a member, because `earlier` runs the released program.
-    async fn refuses_removal(&self, removed: NodeId, earlier: NodeId) -> Result<(), Failed> {
-        let refused = run(&self.cluster, *PROGRAM, &format!("remove {}", removed.0)).await?;
-        let why = format!("node {} runs a release that does not support membership", earlier.0);
-        refused.fails(exit::UNAVAILABLE, &why).map(drop)
     }
 
     /// Checks that `status` tells the upgraded nodes from those of the release with this version.
@@ -217,5 +209,5 @@ impl Upgrade {
 
 /// Runs a command of this program on the cluster.
 async fn run(cluster: &TestCluster, program: &str, line: &str) -> Result<Output, Failed> {
-    released::command_on(program, cluster, line).run_async().await
+    released::command_on(program, cluster, line).env("INDELIBLE_YES", "1").run_async().await
 }

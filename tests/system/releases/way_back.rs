@@ -1,20 +1,19 @@
-//! A cluster of `all` under TLS goes from release 0.5.0 or later to this program, and back again.
+//! A cluster of `all` under TLS is upgraded in part, returns to the previous release, and is then
+//! upgraded in full. Clients and gateways of both releases use every service at each stage.
 //!
-//! This program adds no stored format and no service version. So the release must find all that
-//! this program has written: in snapshots, in the log, in a state transfer and in a backup.
+//! Until the last member is upgraded, the previous release must read all that this program has
+//! written: in snapshots, in the log, and in a state transfer.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::path::Path;
 
-use indelible::paxos::NodeId;
+use indelible::NodeId;
 use indelible::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
 
 use super::every_service::{FILLER, Users};
 use crate::support::need::Need;
-use crate::support::released::{self, Release, command_on};
-use crate::support::{PROGRAM, Run, TestCluster, entries, history, options, test_if, until};
+use crate::support::released::{self, command_on};
+use crate::support::{PROGRAM, Run, TestCluster, history, options, test_if, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -22,89 +21,70 @@ const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 const POLICY: &str = "--max-age 90d --max-bytes 10GB";
 
 pub(super) fn tests() -> Vec<Trial> {
-    let to = |release: &'static Release| {
-        let name = format!("releases::way_back::to_{}_after_using_every_service", release.label());
-        test_if(&name, &[Need::Released(release)], move || there_and_back(release))
-    };
-    released::since("0.5.0").iter().map(to).collect()
+    let name = "releases::way_back::nodes_can_return_until_the_last_member_is_upgraded";
+    vec![test_if(name, &[Need::Released(released::newest())], there_and_back)]
 }
 
-/// Fails if this program activates a new version of a service, proposes a new command, or adds a
-/// field to a snapshot, a record to the log, or a file to the store.
-async fn there_and_back(release: &Release) -> Result<(), Failed> {
-    let (old, new) = (release.program, *PROGRAM);
+/// Fails if this program activates a new version of a service, proposes a new command, or writes a
+/// new format while a member still runs the previous release. Also fails if the complete upgrade
+/// loses anything, or locks out the clients of that release.
+async fn there_and_back() -> Result<(), Failed> {
+    let (old, new) = (released::newest().program, *PROGRAM);
     let mut cluster = start(old).await?;
     let id = cluster.wait_for_id().await?;
     let mut users = Users::begin(&cluster, old).await?;
     users.visit(&cluster, old).await?;
-    // A gateway may be upgraded before its members, and may go back after them.
+    // A gateway may be upgraded before its members.
     users.visit(&cluster, new).await?;
+
+    let [killed, replaced, _last] = NODES;
+    for node in [killed, replaced] {
+        cluster.shut_down(node).await?;
+        start_with(&mut cluster, node, new).await?;
+    }
+    cluster.up_led_by_first().await?;
+    for order in [POLICY, &format!("--before={}", users.first_slot)] {
+        let line = format!("retention {order}");
+        until(&line, async || Ok(command_on(old, &cluster, &line).run_async().await?.status == 0))
+            .await?;
+    }
     trim_logs(&mut cluster).await?;
-    let released_files = file_names(&cluster)?;
+    // The newest commands are in no snapshot, so the previous release has to apply them.
+    users.visit(&cluster, new).await?;
+
+    cluster.shut_down(replaced).await?;
+    cluster.wipe(replaced)?;
+    cluster.set_program_of(replaced, Path::new(old));
+    cluster.replace(replaced)?;
+    cluster.wait_for_vote(replaced).await?;
+    cluster.wait_for_log(replaced, "snapshot transfer ended").await?;
+    cluster.kill(killed);
+    start_with(&mut cluster, killed, old).await?;
+    users.visit(&cluster, old).await?;
 
     for node in NODES {
         cluster.shut_down(node).await?;
         start_with(&mut cluster, node, new).await?;
     }
     users.visit(&cluster, old).await?;
-    users.visit(&cluster, new).await?;
-    for order in [POLICY, &format!("--before={}", users.first_slot)] {
-        cluster.when_available(&format!("retention {order}")).await?.success()?;
-    }
-    trim_logs(&mut cluster).await?;
-    // The newest commands are in no snapshot, so the release has to apply them.
-    users.visit(&cluster, new).await?;
-    cluster.when_available("backup --to=new.backup").await?.success()?;
-    assert_eq!(file_names(&cluster)?, released_files, "the files of a store");
-
-    // The members go back in three ways: with an empty store, after a kill, and after a clean stop.
-    let [replaced, killed, stopped] = NODES;
-    cluster.shut_down(replaced).await?;
-    cluster.wipe(replaced)?;
-    cluster.set_program_of(replaced, Path::new(old));
-    cluster.replace(replaced)?;
-    cluster.wait_for_vote(replaced).await?;
-    let transferred =
-        released::wording(old, "the transfer of a snapshot has ended", "snapshot transfer ended");
-    cluster.wait_for_log(replaced, transferred).await?;
-    cluster.kill(killed);
-    start_with(&mut cluster, killed, old).await?;
-    cluster.shut_down(stopped).await?;
-    start_with(&mut cluster, stopped, old).await?;
-
-    users.visit(&cluster, old).await?;
-    users.finish(&cluster, old).await?;
+    users.finish(&cluster, new).await?;
     assert_eq!(cluster.wait_for_id().await?, id);
-    let run = async |line| command_on(old, &cluster, line).run_async().await;
-    run("retention").await?.prints(0, POLICY)?;
-    run("verify").await?.prints(0, "identical")?;
-    run("backup --check=new.backup").await?.success()?;
+    cluster.command("retention").run_async().await?.prints(0, POLICY)?;
+    cluster.command("verify").run_async().await?.prints(0, "identical")?;
     for node in NODES {
         cluster.shut_down(node).await?;
     }
-    command_on(old, &cluster, "audit node-0 node-1 node-2").run()?.success().map(drop)
+    cluster.command("audit node-0 node-1 node-2").run()?.success().map(drop)
 }
 
 /// Starts a cluster of a released program, on stores that it has formatted.
 async fn start(program: &str) -> Result<TestCluster, Failed> {
     let options = Options { program: program.into(), ..options(3) };
     let mut cluster = TestCluster::new(options, |cluster| cluster)?;
-    // Some callers of 0.5.0 do not bind their client id to their certificate.
-    cluster.expect_warnings(&["did not begin this session", "does not own this session"]);
     for node in NODES {
         cluster.wipe(node)?;
         let format = format!("format --id={0} --store=node-{0} --ballast=0", node.0);
         command_on(program, &cluster, &format).run()?.success()?;
-    }
-    // For that reason, 0.5.0 settles its id reliably only in plaintext.
-    cluster.set_flags(&["--tls=off"]);
-    cluster.start_all()?;
-    let settled = released::wording(program, "the id of this cluster is", "the cluster ID is");
-    for node in NODES {
-        cluster.wait_for_log(node, settled).await?;
-    }
-    for node in NODES {
-        cluster.shut_down(node).await?;
     }
     cluster.set_flags(&history::PACE);
     cluster.up().await?;
@@ -126,15 +106,4 @@ async fn trim_logs(cluster: &mut TestCluster) -> Result<(), Failed> {
         Ok(statuses.iter().all(|it| it.as_ref().is_some_and(|it| it.trimmed >= end)))
     })
     .await
-}
-
-/// Returns the names at the top of the stores. A release would ignore a new file in silence.
-fn file_names(cluster: &TestCluster) -> Result<BTreeSet<OsString>, Failed> {
-    let mut names = BTreeSet::new();
-    for node in NODES {
-        let paths = entries(&cluster.store(node))?;
-        names.extend(paths.iter().filter_map(|path| path.file_name()).map(OsString::from));
-    }
-    names.retain(|name| !name.to_string_lossy().starts_with(".tmp"));
-    Ok(names)
 }

@@ -8,19 +8,15 @@ use indelible::paxos::{NodeId, Slot};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::{self, ChatWriter};
-use crate::support::need::Need;
-use crate::support::{
-    Run, TIMEOUT, TestCluster, exit, final_checks, released, test, test_if, until,
-};
+use crate::support::{Run, TIMEOUT, TestCluster, exit, final_checks, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let release = [Need::Released(released::release("0.5.0"))];
     vec![
         test("snapshots::damaged_history::one_intact_copy_is_enough", patterns),
         test("snapshots::damaged_history::a_member_that_heals_advises_no_replacement", heals),
         test("snapshots::damaged_history::scrub_finds_corruption_in_unread_files", scrubber),
         test("snapshots::damaged_history::without_a_copy_only_those_slots_fail", lost),
-        test_if("snapshots::damaged_history::a_repaired_store_opens_with_0_5_0", &release, start),
+        test("snapshots::damaged_history::a_repaired_store_opens_again", start),
     ]
 }
 
@@ -182,7 +178,7 @@ async fn lost() -> Result<(), Failed> {
 }
 
 /// Fails if a node does not start without the segments of its snapshots, or if a repair writes
-/// files that the last release cannot read.
+/// files that the next start cannot read.
 async fn start() -> Result<(), Failed> {
     let (mut cluster, mut writer) = with_old_history().await?;
     let node = MEMBERS[2];
@@ -191,7 +187,6 @@ async fn start() -> Result<(), Failed> {
     cluster.restart(&[node]).await?;
     cluster.wait_for_log(node, "; repaired slots").await?;
     cluster.kill(node);
-    cluster.set_program_of(node, Path::new(released::release("0.5.0").program));
     cluster.restart(&[node]).await?;
     writer.say(60, 100).await?;
     // The other two can decide these lines before the restarted node has any.

@@ -104,10 +104,7 @@ impl Need {
         const HOST: &str = "run the tests outside of a container";
         let (what, remedy) = match self {
             Need::Program(name) => (name, INSTALL),
-            Need::Released(release) if release.is_built_in_ci => {
-                ("a recent release", "run `make released`")
-            }
-            Need::Released(_) => ("an older release", "run `make released-all` or `make soak`"),
+            Need::Released(_) => ("the previous release", "run `make released`"),
             Need::Tool(_) => ("packages from npm", "run `make tools`"),
             Need::Root => ("root", "run the tests as root"),
             Need::Loop => ("loop devices", HOST),
@@ -126,7 +123,7 @@ impl Need {
     }
 
     /// Whether the test may be skipped even with `INDELIBLE_TESTS=all`. A source tree without its
-    /// history cannot build the released programs, and a container may refuse others within it,
+    /// history cannot build the previous release, and a container may refuse others within it,
     /// or have read-only control groups.
     fn is_optional(self) -> bool {
         matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups)

@@ -13,32 +13,23 @@ use super::{Run, TestCluster, command, entries};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// A row of the table. A test that runs its program lists `Need::Released(release)`.
+/// A row of the table. A test that runs the binary of the [`newest`] release lists
+/// `Need::Released(release)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Release {
     /// Such as `0.4.0`. This is also the name of its folder in `tests/released`.
     pub(crate) version: &'static str,
-    /// The newest protocol that the release speaks.
-    pub(crate) protocol: u16,
-    /// The path to which `make` builds the program.
+    /// The path to which `make released` builds the program. It builds only the newest release.
     pub(crate) program: &'static str,
-    /// Whether `make released` builds the program, and not only `make released-all`.
-    pub(crate) is_built_in_ci: bool,
 }
 
 impl Release {
     fn parse(row: &'static str) -> Release {
         let columns: Vec<&str> = row.split_whitespace().collect();
-        let [version, commit, protocol, target @ ("released" | "released-all")] = columns[..]
-        else {
-            panic!("expected a version, a commit, a protocol and a target: {row}");
+        let [version, commit] = columns[..] else {
+            panic!("expected a version and a commit: {row}");
         };
-        Release {
-            version,
-            protocol: protocol.parse().expect("a protocol is a number"),
-            program: format!("{ROOT}/target/released/indelible-{commit}").leak(),
-            is_built_in_ci: target == "released",
-        }
+        Release { version, program: format!("{ROOT}/target/released/indelible-{commit}").leak() }
     }
 
     pub(crate) fn is_built(&self) -> bool {
@@ -57,7 +48,7 @@ impl Release {
 
     /// Returns the archive of the release's Python client, from which Python can import it.
     pub(crate) fn python_client(&self) -> PathBuf {
-        Path::new(ROOT).join(format!("tests/fixtures/python-client-{}.zip", self.version))
+        self.fixture("python-client.zip")
     }
 }
 
@@ -81,14 +72,9 @@ pub(crate) fn release(version: &str) -> &'static Release {
     &since(version)[0]
 }
 
+/// Returns the previous release, from which a rolling upgrade starts.
 pub(crate) fn newest() -> &'static Release {
     all().last().expect("the table has rows")
-}
-
-/// Selects the wording of a message for a binary. Release 0.8.0 reworded most messages.
-pub(crate) fn wording<'a>(program: &str, before_0_8: &'a str, current: &'a str) -> &'a str {
-    let mut earlier = all().iter().take_while(|release| release.version != "0.8.0");
-    if earlier.any(|release| release.program == program) { before_0_8 } else { current }
 }
 
 /// Like [`TestCluster::command`], with any program, such as that of a release.

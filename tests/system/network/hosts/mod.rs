@@ -60,8 +60,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     // For `make measure NAME=waits`, these scenarios report the time until clients get answers.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
-    let containers =
-        [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME, systemd::DOWNGRADE]].concat();
+    let containers = [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME]].concat();
     let others = others.chain([joins::NAME].iter().chain(&containers).map(|it| (*it).to_owned()));
     let others = others.chain([systemd::deployment::NAME.to_owned()]);
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();

@@ -40,8 +40,8 @@ pub(super) struct Engine {
 impl Engine {
     /// Creates the programs of the image, and a checkout of another user with umask 077.
     pub(super) fn new(data: PathBuf) -> Result<Engine, Failed> {
-        let oldest_built = released::since("0.3.0").iter().find(|release| release.is_built());
-        let old = oldest_built.map_or(*PROGRAM, |release| release.program);
+        let previous = released::newest();
+        let old = if previous.is_built() { previous.program } else { *PROGRAM };
         image::install(&data)?;
         image::add_program(&data, old.as_ref(), "indelible-old")?;
         fs::create_dir(data.join("packaging"))?;

@@ -133,7 +133,7 @@ async fn repeat(mut engine: Engine) -> Result<(), Failed> {
     found_nothing(&mut engine).await
 }
 
-/// Starts the nodes as the compose file of release 0.3.0 does, with the oldest built release.
+/// Starts the nodes as the compose file of release 0.3.0 does, with the previous release.
 /// Fails if the variables describe another cluster than the cluster file of that release.
 async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
     let members = (0..3).map(|id| format!("[[node]]\nid = {id}\naddress = \"node{id}:7000\"\n"));

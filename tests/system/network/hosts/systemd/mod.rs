@@ -16,13 +16,11 @@ use super::image::{ROOT, set_mode};
 use super::network::Hosts;
 use super::{Scenario, id_in};
 use crate::support::need::Need;
-use crate::support::{PROGRAM, Run, exit, released};
+use crate::support::{PROGRAM, Run, exit};
 use machine::Machine;
 use manual::{DEPLOY, LOCKS, RUNNING, block, commands};
 
 pub(super) const NAME: &str = "systemd::the_recipes_work_as_printed";
-
-pub(super) const DOWNGRADE: &str = "systemd::an_unpinned_member_can_downgrade_to_0_5";
 
 /// The flags with which root reaches the cluster as a client.
 const CLIENT: &str = "-f /etc/indelible/cluster.toml --certs certs/client-ann";
@@ -39,7 +37,6 @@ pub(super) fn needs(name: &str) -> Vec<Need> {
     ];
     match name {
         NAME | deployment::NAME => NEEDS.to_vec(),
-        DOWNGRADE => [NEEDS, &[Need::Released(released::release("0.5.0"))]].concat(),
         _ => Vec::new(),
     }
 }
@@ -48,7 +45,6 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
     let data = data.to_owned();
     match name {
         NAME => Some(Box::pin(async move { recipes(&data.join("work")).await })),
-        DOWNGRADE => Some(Box::pin(async move { downgrade(&data.join("work")).await })),
         deployment::NAME => Some(Box::pin(async move { deployment::run(&data).await })),
         _ => None,
     }
@@ -340,22 +336,6 @@ async fn restore(machines: &[Machine], former_id: &str) -> Result<(), Failed> {
 fn suggested_flag(advice: &str) -> Result<String, Failed> {
     let slot = advice.split("Add --first-slot ").nth(1).and_then(|rest| rest.split(' ').next());
     Ok(format!("--first-slot {}", slot.ok_or(advice)?))
-}
-
-/// Fails if release 0.5.0 refuses the cluster file after the pin is removed.
-async fn downgrade(work: &Path) -> Result<(), Failed> {
-    let release = released::release("0.5.0");
-    let hosts = Hosts::make(3)?;
-    let machines = set_up(&hosts, work)?;
-    pin(&machines)?;
-    let machine = &machines[2];
-    say(machine, "first").await?;
-    machine.run("sed -i /^cluster_id/d /etc/indelible/cluster.toml")?;
-    let install = |program| format!("install -m 755 {program} /usr/bin/indelible");
-    machine
-        .run_as_member(&format!("{}; systemctl restart indelible@0", install(release.program)))?;
-    machine.wait(&format!("{} | grep -F 0.5.0", follows(machine.id))).await?;
-    machine.run(&(install(*PROGRAM) + "\n" + &pin_commands())).map(drop)
 }
 
 /// Fails if pinned members that may create their stores found a cluster.
