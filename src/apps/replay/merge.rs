@@ -35,15 +35,12 @@ pub(super) struct Run {
     pub(super) steps: ShownSteps,
     pub(super) overview: Overview,
     pub(super) outcome: Vec<Finding>,
-    /// Whether some trace lacks receipts and roles.
-    pub(super) has_estimates: bool,
 }
 
 struct Merge {
     begin_us: u64,
     folding: Folding,
     overview: Overview,
-    has_estimates: bool,
     /// Whether the traces have the texts of commands, without which no overview explains a slot.
     has_texts: bool,
     recorder: Recorder,
@@ -80,7 +77,6 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
         begin_us,
         folding: Folding::new(),
         overview,
-        has_estimates: false,
         has_texts: false,
         recorder: Recorder::new(&roles),
         journal,
@@ -99,13 +95,13 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
         merge.folding.add(&merge.recorder.take(us));
     }
     merge.record_journal(u64::MAX);
-    let Merge { mut folding, mut overview, mut recorder, has_estimates, .. } = merge;
+    let Merge { mut folding, mut overview, mut recorder, .. } = merge;
     folding.add(&recorder.take(u64::MAX));
     overview.explain_all();
     let running = recorder.running();
     let has_cut_links = running.iter().any(|node| !recorder.cut_from(*node).is_empty());
     let outcome = overview.outcome(&running, recorder.leader(), has_cut_links);
-    Ok(Run { begin_us, steps: folding.finish(), overview, outcome, has_estimates })
+    Ok(Run { begin_us, steps: folding.finish(), overview, outcome })
 }
 
 fn initial_roles(traces: &[TraceFile]) -> Result<Vec<&'static str>, Error> {
@@ -167,7 +163,6 @@ impl Merge {
 
     fn record_line(&mut self, us: u64, node: NodeId, line: &Line, details: Option<&Details>) {
         if let Line::Started(_) = line {
-            self.has_estimates |= !details.is_some_and(|details| details.has_receipts);
             self.has_texts |= details.is_some_and(|details| details.values.is_some());
             let exits = &mut self.journal.exits;
             let exit = exits.iter().position(|it| it.node == node && it.noticed_us >= us);

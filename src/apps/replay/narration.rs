@@ -275,15 +275,6 @@ pub(super) fn step_down(reason: &str) -> Phrase {
     Phrase("step", format!("down because {}", step_down_reason(reason)))
 }
 
-/// Returns a phrase for a leader that steps down in a trace without reasons. It names only what the
-/// trace has: the promise of another node's ballot.
-pub(super) fn unexplained_step_down(node: NodeId, promised: Option<Ballot>) -> Phrase {
-    match promised.filter(|ballot| ballot.node != node) {
-        Some(other) => step_down(&format!("node {} has the higher ballot {other}", other.node.0)),
-        None => Phrase("step", "down".to_owned()),
-    }
-}
-
 /// Returns a phrase for a fault that is injected at a node.
 pub(super) fn fault(fault: &Fault) -> Phrase {
     match fault {

@@ -3,10 +3,7 @@
 //! The recorder takes the events of all nodes in time order. Nearly simultaneous actions of several
 //! nodes form one step, unless one action causes another. A wait for the disk ends a node's step.
 //!
-//! A trace has each receipt, role and decision at its time (`annotations`). For that of an earlier
-//! release, the recorder estimates them from the node's actions. There, a leader sends
-//! `Decide` before its own sync ends, and traces the decided slots only after the sync. The page
-//! shows the decision in the step of the `Decide`.
+//! A trace has each receipt, role and decision at its time (`annotations`).
 
 mod annotations;
 #[cfg(test)]
@@ -16,7 +13,6 @@ use std::mem;
 use std::ops::Range;
 
 use super::actions::{Action, MessageSummary, is_routine};
-use super::in_flight::{InFlight, Seen, TracedPacket};
 use super::links::{Links, SentMessage};
 use super::moment::{Moment, Sent, State, What};
 use super::narration::{self, Phrase};
@@ -24,13 +20,7 @@ use super::steps::{STEP_US, Steps};
 use super::traced_disk::{TracedDisk, is_narrated};
 use crate::node::trace::annotation::{Details, Value};
 use crate::node::trace::{self, Line, Started, Written};
-use crate::paxos::{Ballot, NodeId, Slot};
-
-/// The longest pause within one turn of a node without receipts. A network round trip takes longer.
-const TURN_GAP_MAX_US: u64 = 200;
-
-/// The maximum wait for a leader to trace the slots of its `Decide`. A commit is faster.
-const DECIDED_TIMEOUT_US: u64 = 100_000;
+use crate::paxos::{NodeId, Slot};
 
 /// The role of a node whose process has ended.
 pub const DOWN: &str = "down";
@@ -39,8 +29,8 @@ pub const DOWN: &str = "down";
 #[derive(Debug)]
 pub struct Recorder {
     nodes: Vec<TracedNode>,
-    /// The messages whose arrival is estimated, and those whose receipts will be recorded.
-    in_flight: InFlight,
+    /// The number of arrows so far, which is the id of the next one.
+    arrows: u64,
     links: Links,
     /// The ends of arrows that the next step shows.
     arrow_ends: Vec<(NodeId, What)>,
@@ -50,12 +40,9 @@ pub struct Recorder {
 #[derive(Debug)]
 struct TracedNode {
     role: &'static str,
-    /// The last ballot that the node has won, if its trace is annotated.
-    won: Option<Ballot>,
-    /// The slots that it has taken over or filled in that ballot.
+    /// The slots that the node has taken over or filled in the last ballot that it won.
     adopted: Range<Slot>,
-    /// Whether the trace has receipts and roles, so that nothing is estimated.
-    has_receipts: bool,
+    has_trace: bool,
     /// The last step in which a message was sent that the node has received.
     last_cause: u64,
     is_paused: bool,
@@ -63,9 +50,6 @@ struct TracedNode {
     disk: TracedDisk,
     cut: Vec<NodeId>,
     turn: Option<TracedTurn>,
-    /// The node's last `Decide`, until its next proposal.
-    report: Option<SentDecide>,
-    seen: Seen,
 }
 
 /// The part of a node's turn before a sync, or the part after it.
@@ -78,14 +62,6 @@ struct TracedTurn {
     is_receiving: bool,
 }
 
-/// A `Decide` that a leader has sent.
-#[derive(Clone, Copy, Debug)]
-struct SentDecide {
-    t: u64,
-    /// Whether the leader has traced a decided slot since.
-    is_named: bool,
-}
-
 /// Recording of events.
 impl Recorder {
     /// Creates a recorder. Each node's initial role is [`DOWN`], or else a text that says why the
@@ -94,34 +70,26 @@ impl Recorder {
     pub fn new(roles: &[&'static str]) -> Recorder {
         let node = |role: &&'static str| TracedNode {
             role,
-            won: None,
             adopted: Slot(0)..Slot(0),
-            has_receipts: false,
+            has_trace: *role == DOWN,
             last_cause: 0,
             is_paused: false,
             decided: Slot(0),
             disk: TracedDisk::default(),
             cut: Vec::new(),
             turn: None,
-            report: None,
-            seen: Seen::Never,
         };
         let nodes = roles.iter().map(node).collect();
         Recorder {
             nodes,
-            in_flight: InFlight::default(),
+            arrows: 0,
             links: Links::default(),
             arrow_ends: Vec::new(),
             steps: Steps::default(),
         }
     }
 
-    /// Records a line of a node's trace, with its time in microseconds.
-    pub fn record_line(&mut self, us: u64, node: NodeId, line: &Line) {
-        self.record_detailed(us, node, line, None);
-    }
-
-    /// Like [`Recorder::record_line`], with the details from the line's annotation.
+    /// Records a line of a node's trace, with its time in microseconds and its annotated details.
     pub(crate) fn record_detailed(
         &mut self,
         us: u64,
@@ -133,12 +101,8 @@ impl Recorder {
         if usize::from(node.0) >= self.nodes.len() {
             return;
         }
-        self.node(node).seen = Seen::At(us);
         match line {
-            Line::Started(started) => {
-                self.node(node).has_receipts = details.is_some_and(|it| it.has_receipts);
-                self.start(us, node, started, values);
-            }
+            Line::Started(started) => self.start(us, node, started, values),
             Line::Recorded(_, written) => {
                 self.node(node).disk.add_texts(values);
                 self.record(us, node, written);
@@ -147,9 +111,7 @@ impl Recorder {
             Line::Sent(sent) if sent.to != node => self.send(us, node, sent, details, false),
             Line::Lost(lost) => self.send(us, node, lost, details, true),
             // The core has decided these slots earlier, and an annotation has said so.
-            Line::Decided(_) | Line::Executed(..) if self.node(node).has_receipts => {}
-            Line::Decided(slot) => self.decide(us, node, *slot, slot.next()),
-            Line::Executed(first, end) => self.decide(us, node, *first, *end),
+            Line::Decided(_) | Line::Executed(..) => {}
             Line::Installed(below) => {
                 let text = format!("a snapshot that covers all slots below {below}");
                 let t = self.act(us, node, Action::Does(Phrase("install", text)));
@@ -194,11 +156,11 @@ impl Recorder {
                 self.push(t, node, What::Synced {});
             }
             self.push(t, node, What::Killed {});
-            for packet in self.in_flight.lose(node).into_iter().chain(self.links.lose(node)) {
+            for packet in self.links.lose(node) {
                 self.push(t, node, What::Lost(packet));
             }
             let known = self.node(node);
-            (known.role, known.is_paused, known.turn, known.report) = (DOWN, false, None, None);
+            (known.role, known.is_paused, known.turn) = (DOWN, false, None);
         }
         self.steps.add_sentence(sentence);
     }
@@ -242,29 +204,18 @@ impl Recorder {
         self.know(t, node, started.applied);
         // A link that was cut by an order to the node is whole again in its new process.
         let known = self.node(node);
-        if known.has_receipts && !known.cut.is_empty() {
+        if !known.cut.is_empty() {
             known.cut.clear();
             self.push(t, node, What::Cut(Vec::new()));
         }
     }
 
     fn record(&mut self, us: u64, node: NodeId, written: &Written) {
-        let mut lost = Vec::new();
-        match written {
-            Written::Accepted { first, end, .. } => self.in_flight.prove(node, *first, *end),
-            Written::Learned { first, end } => {
-                lost = self.in_flight.overtake(node, *first, *end, us);
-            }
-            _ => {}
-        }
         if is_narrated(written) {
             // A record after a sync belongs to a new turn.
             let known = self.node(node);
             known.turn = known.turn.filter(|turn| !turn.is_synced);
-            let t = self.begin_turn(us, node);
-            for packet in lost {
-                self.push(t, node, What::Lost(packet));
-            }
+            self.begin_turn(us, node);
         }
         self.node(node).disk.record(written);
     }
@@ -275,7 +226,7 @@ impl Recorder {
             self.node(node).disk.sync();
             return;
         }
-        let t = self.join_step(us, node, false);
+        let t = self.join_step(us, node);
         self.node(node).turn =
             Some(TracedTurn { t, last_us: us, is_synced: true, is_receiving: false });
         self.node(node).disk.sync();
@@ -295,13 +246,6 @@ impl Recorder {
         details: Option<&Details>,
         is_lost: bool,
     ) {
-        let voted = sent.claim.as_ref().and_then(|claim| claim.voted);
-        if let Some(voted) = voted {
-            self.in_flight.prove(node, voted.from, voted.end);
-        }
-        if !self.node(node).has_receipts {
-            self.infer_role(us, node, sent);
-        }
         let mut message = MessageSummary::from_trace(sent, self.node(node).disk.promised());
         if let Some(details) = details {
             message.add_details(details);
@@ -311,7 +255,8 @@ impl Recorder {
         let (t, id) = if is_routine(&kind) {
             (self.steps.last(), None)
         } else {
-            let id = self.in_flight.number();
+            let id = self.arrows;
+            self.arrows += 1;
             // Texts are too long for the label of an arrow.
             let arrow = Sent::of(id, to, &MessageSummary { commands: None, ..message.clone() });
             let t = self.act(us, node, Action::Sends { message, to: vec![to] });
@@ -320,103 +265,28 @@ impl Recorder {
         };
 
         let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
+        let checksum = details.and_then(|it| it.checksum).filter(|_| receiver.has_trace);
         let is_lost = is_lost
             || receiver.role == DOWN
             || details.is_some_and(|it| it.is_dropped)
             || self.node(node).cut.contains(&to);
-        // Only a receiver that records receipts shows when a message has arrived.
-        if self.node(to).has_receipts
-            && let Some(checksum) = details.and_then(|it| it.checksum)
+        if is_lost {
+            if let Some(id) = id {
+                self.push(t, to, What::Lost(id));
+            }
+        } else if let Some(checksum) = checksum
+            && !self.links.take_early_receipt(node, to, checksum)
         {
-            if !is_lost && self.links.take_early_receipt(node, to, checksum) {
-                self.arrow_ends.extend(id.map(|id| (to, What::Got(id))));
-            } else if !is_lost {
-                self.links.send(node, to, SentMessage { checksum, kind, t, id });
-            }
-        } else if let Some(id) = id {
-            let packet = TracedPacket { id, from: node, to, t, us, proposed: None };
-            self.estimate_flight(packet, sent, is_lost);
+            self.links.send(node, to, SentMessage { checksum, kind, t, id });
+        } else {
+            // No receipt will follow: it came early, or the receiver has no trace.
+            self.arrow_ends.extend(id.map(|id| (to, What::Got(id))));
         }
-        if is_lost && let Some(id) = id {
-            self.push(t, to, What::Lost(id));
-        }
-    }
-
-    /// Follows a message whose receipt is not recorded, and infers from it what else has happened.
-    fn estimate_flight(&mut self, mut packet: TracedPacket, sent: &trace::Sent, is_lost: bool) {
-        let TracedPacket { from, to, t, us, .. } = packet;
-        match &*sent.kind {
-            "Accept" => self.node(from).report = None,
-            "Decide" if !self.node(from).has_receipts => {
-                let report = &mut self.node(from).report;
-                // The same `Decide` goes to all peers, perhaps in several steps.
-                *report =
-                    report.filter(|it| !it.is_named).or(Some(SentDecide { t, is_named: false }));
-            }
-            "Resend" => self.in_flight.prove_newest(from, to, us),
-            _ => {}
-        }
-        let seen = self.node(to).seen;
-        if sent.kind == "Accept" && matches!(seen, Seen::At(_)) {
-            packet.proposed = sent.slots;
-        }
-        for lost in self.in_flight.repeat(&packet, seen) {
-            self.push(t, to, What::Lost(lost));
-        }
-        if !is_lost {
-            self.in_flight.send(packet);
-        }
-    }
-
-    /// Infers a node's role from the kind of message that it sends.
-    fn infer_role(&mut self, us: u64, node: NodeId, sent: &trace::Sent) {
-        let before = self.node(node).role;
-        let won = self.node(node).won;
-        let role = match &*sent.kind {
-            "Canvass" => "canvasses",
-            // A repeated Prepare may wait for the disk until its ballot is won.
-            "Prepare" if won.is_some() && won == self.node(node).disk.promised() => before,
-            "Prepare" => "campaigns",
-            "Accept" | "Decide" | "Heartbeat" => "leads",
-            "Accepted" | "Echo" | "Promise" => "follows",
-            _ => before,
-        };
-        if role == before {
-            return;
-        }
-        let t = self.begin_turn(us, node);
-        let promised = self.node(node).disk.promised();
-        let phrases = match (before, role) {
-            ("leads", "follows" | "canvasses") => {
-                vec![narration::unexplained_step_down(node, promised)]
-            }
-            _ => narration::role(before, role, promised),
-        };
-        for phrase in phrases {
-            self.act(us, node, Action::Does(phrase));
-        }
-        self.set_role(t, node, role);
     }
 
     fn set_role(&mut self, t: u64, node: NodeId, role: &'static str) {
         self.node(node).role = role;
         self.push(t, node, What::Role(role));
-    }
-
-    fn decide(&mut self, us: u64, node: NodeId, first: Slot, end: Slot) {
-        let leads = self.node(node).role == "leads";
-        let action = Action::Decides { first, end, leads };
-        let report = self.node(node).report.as_mut().filter(|_| leads);
-        let t = match report {
-            Some(report) => {
-                report.is_named = true;
-                let t = report.t;
-                self.steps.act(t, node, action);
-                t
-            }
-            None => self.act(us, node, action),
-        };
-        self.know(t, node, end);
     }
 
     /// Records that the node knows all slots below `below` to be decided.
@@ -437,16 +307,10 @@ impl Recorder {
         while let Some((t, end_us)) = self.steps.first()
             && end_us.saturating_add(STEP_US) < now_us
         {
-            let is_unnamed = |report: SentDecide| report.t == t && !report.is_named;
-            let waits = self.nodes.iter().any(|node| node.report.is_some_and(is_unnamed));
-            if waits && now_us < end_us.saturating_add(DECIDED_TIMEOUT_US) {
-                break;
-            }
             for node in self.ids() {
                 if self.node(node).turn.is_some_and(|turn| turn.t == t) {
                     self.write(node);
                 }
-                self.node(node).report.take_if(|report| report.t == t);
             }
             moments.extend(self.steps.take_first());
         }
@@ -456,7 +320,6 @@ impl Recorder {
     /// Replaces all pending steps by one summary step, which shows the state of all nodes.
     pub fn sum_up(&mut self, us: u64, sentence: String) -> Vec<Moment> {
         self.steps.drop_all();
-        self.in_flight.clear();
         let t = self.begin_step(us);
         self.steps.push(t, None, What::Brief {});
         self.steps.add_sentence(sentence);
@@ -491,7 +354,7 @@ impl Recorder {
     pub(super) fn running(&self) -> Vec<NodeId> {
         let runs = |node: &NodeId| {
             let known = &self.nodes[usize::from(node.0)];
-            known.role != DOWN && matches!(known.seen, Seen::At(_))
+            known.role != DOWN && known.has_trace
         };
         self.ids().into_iter().filter(runs).collect()
     }
@@ -516,14 +379,12 @@ impl Recorder {
         t
     }
 
-    /// Continues a node's turn, or begins a new turn and delivers its messages. Returns the step.
+    /// Continues a node's turn, or begins a new turn. Returns the step.
     fn begin_turn(&mut self, us: u64, node: NodeId) -> u64 {
         let known = &mut self.nodes[usize::from(node.0)];
-        // Receipts end a turn by themselves, so a pause need not stand for them.
-        let gap_max_us = if known.has_receipts { STEP_US } else { TURN_GAP_MAX_US };
         if let Some(turn) = &mut known.turn
             && turn.t > known.last_cause
-            && us <= turn.last_us + gap_max_us
+            && us <= turn.last_us + STEP_US
             && self.steps.go_on(turn.t, us)
         {
             turn.last_us = us;
@@ -531,13 +392,9 @@ impl Recorder {
             return turn.t;
         }
         self.end_turn(node);
-        let is_caused = self.in_flight.has_cause(node, self.steps.last(), us);
-        let t = self.join_step(us, node, is_caused);
+        let t = self.join_step(us, node);
         self.node(node).turn =
             Some(TracedTurn { t, last_us: us, is_synced: false, is_receiving: false });
-        for packet in self.in_flight.reach(node, t, us) {
-            self.push(t, node, What::Got(packet));
-        }
         t
     }
 
@@ -547,8 +404,8 @@ impl Recorder {
     }
 
     /// Returns the last step, or a new one if this node cannot act in it.
-    fn join_step(&mut self, us: u64, node: NodeId, is_caused: bool) -> u64 {
-        let is_caused = is_caused || self.node(node).last_cause >= self.steps.last();
+    fn join_step(&mut self, us: u64, node: NodeId) -> u64 {
+        let is_caused = self.node(node).last_cause >= self.steps.last();
         let last = if is_caused { None } else { self.steps.join(us, node) };
         last.unwrap_or_else(|| self.begin_step(us))
     }
@@ -559,18 +416,13 @@ impl Recorder {
             // Nothing may change an earlier step after the frame.
             for node in self.ids() {
                 self.write(node);
-                let known = self.node(node);
-                (known.turn, known.report) = (None, None);
+                self.node(node).turn = None;
             }
         }
         let frame = is_frame_due.then(|| self.nodes.iter().map(TracedNode::state).collect());
         let t = self.steps.begin(us, frame);
         for (node, what) in mem::take(&mut self.arrow_ends) {
             self.push(t, node, what);
-        }
-        let nodes = &self.nodes;
-        for (node, what) in self.in_flight.settle(us, |node| nodes[usize::from(node.0)].seen) {
-            self.steps.push(t, Some(node), what);
         }
         t
     }

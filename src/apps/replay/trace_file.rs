@@ -81,6 +81,13 @@ impl TraceFile {
                 Entry::Line(Line::At(us)) => {
                     self.us = self.us.max(us);
                     let Some(start) = start.take() else { continue };
+                    if !details.as_ref().is_some_and(|it: &Details| it.has_receipts) {
+                        return Err(self.wrong(
+                            "the trace does not record when messages arrived, because release \
+                             0.5.0 or earlier wrote it; record a new trace in a new file, or \
+                             replay this one with release 0.10.0",
+                        ));
+                    }
                     Event::Line(start, details)
                 }
                 Entry::Annotation(Annotation::Details(read)) => {
@@ -169,5 +176,33 @@ impl TraceFile {
 
     pub(super) fn wrong(&self, why: &str) -> Error {
         Error::Wrong { path: self.path.clone(), why: why.to_owned() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::apps::replay::traces;
+
+    const STARTED: &str = concat!(
+        r#"{"started":{"node":0,"incarnation":1,"promised":null,"chain":null,"mark":0,"#,
+        r#""pledges":0,"incarnations":[],"applied":0,"members":3}}"#
+    );
+
+    /// Fails if a process without receipts is replayed, even after one that has them.
+    #[test]
+    fn trace_without_receipts_is_rejected() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("0.trace");
+        let replay = |text: &str| {
+            std::fs::write(&path, text).expect("written");
+            traces::lines(std::slice::from_ref(&path)).map_err(|error| error.to_string())
+        };
+        let start = |details: &str| format!("{STARTED}\n{details}{{\"at\":1}}\n");
+        let current = start("{\"details\":{\"has_receipts\":true}}\n");
+        assert!(replay(&current).expect("a scene").contains("Node 0 starts"));
+        for old in [start(""), start("{\"details\":{\"values\":[]}}\n"), current + &start("")] {
+            let why = replay(&old).expect_err(&old);
+            assert!(why.contains("0.trace: ") && why.contains("release 0.5.0 or earlier"), "{why}");
+        }
     }
 }

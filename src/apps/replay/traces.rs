@@ -14,11 +14,6 @@ use super::trace_file::TraceFile;
 use crate::text;
 use crate::tools::local::journal::{Journal, Trace};
 
-/// The statement of what the trace of an earlier release lacks.
-const ESTIMATES: &str = " These traces do not record message arrivals, roles, or why a leader \
-                         stepped down. Arrival times and roles are estimated, so a decision may \
-                         appear to come before its votes.";
-
 /// The reason why traces cannot be played.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -59,11 +54,10 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let begin = text::date(Duration::from_micros(run.begin_us));
     let first = run.steps.recording.first();
     let part = if first > 1 { " Only the end of the run is shown." } else { "" };
-    let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
         "This page replays the traces of {names}.{part} Times are relative to {begin}. Heartbeats \
          and idle time are omitted. Traces do not show when a node was killed. Clock skew can \
-         affect the order of steps on different machines.{lacks}"
+         affect the order of steps on different machines."
     );
     let comment = json!({ "t": first, "note": comment });
     // Without a journal, nothing says who runs at the end.
@@ -89,7 +83,6 @@ fn head(title: &str, run: &Run, outcome: &[Finding]) -> String {
         "title": title,
         "commands": run.steps.commands,
         "outcome": outcome,
-        "has_estimates": run.has_estimates,
         "overview": run.overview.to_json(),
     });
     format!("{}\n{scene}\n", json!({ "chapter": "Traces" }))

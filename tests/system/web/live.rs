@@ -288,7 +288,6 @@ async fn plays_traces() -> Result<(), Failed> {
     let page = replay(&paths)?.success()?;
     assert!(page.contains("becomes the leader in ballot"), "the traces show no election");
     assert!(shows_decision(&page), "the traces show no decision");
-    assert!(page.contains(r#""has_estimates":false"#), "the traces lack receipts");
     // This trace covers only a part of the cluster, is torn, and was saved by an editor.
     let mut text = fs::read_to_string(&traces[1])?.replace('\n', "\r\n");
     text.truncate(text.len() - 9);

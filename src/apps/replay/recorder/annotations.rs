@@ -1,4 +1,4 @@
-//! Records what only an annotated trace has: receipts, roles, the times of decisions, and faults.
+//! Records the annotations of a trace: receipts, roles, the times of decisions, and faults.
 
 use super::Recorder;
 use crate::apps::replay::actions::Action;
@@ -53,7 +53,6 @@ impl Recorder {
         for phrase in narration::takeover(takeover) {
             self.steps.act(t, node, Action::Does(phrase));
         }
-        self.node(node).won = Some(takeover.ballot);
         self.node(node).adopted = takeover.first..takeover.end;
         self.set_role(t, node, "leads");
     }

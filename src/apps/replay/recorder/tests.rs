@@ -16,7 +16,15 @@ impl TestRecorder {
     }
 
     fn feed(&mut self, us: u64, node: u16, line: &str) {
-        self.0.record_line(us, NodeId(node), &Line::read(line.as_bytes()).expect("a line"));
+        // A message's checksum is the time at which it was sent.
+        let details = Details { checksum: Some(us as u32), ..Details::default() };
+        let line = Line::read(line.as_bytes()).expect("a line");
+        self.0.record_detailed(us, NodeId(node), &line, Some(&details));
+    }
+
+    fn receives(&mut self, us: u64, node: u16, from: u16, sent_us: u32) {
+        let receipt = Receipt { from: NodeId(from), checksum: sent_us };
+        self.0.record_annotation(us, NodeId(node), &Annotation::Receipt(receipt));
     }
 
     fn sends(&mut self, us: u64, node: u16, to: u16, rest: &str) {
@@ -56,6 +64,7 @@ fn a_vote_is_on_disk_only_after_its_sync() {
         let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
         nodes.feed(10_010, 0, &vote(0, 0));
+        nodes.receives(10_090, 1, 0, 10_000);
         nodes.feed(10_100, 1, &vote(0, 0));
         nodes.feed(11_000, 0, r#"{"synced":1}"#);
         nodes.0.kill(20_000, &[NodeId(1)], "You kill");
@@ -73,47 +82,32 @@ fn a_vote_is_on_disk_only_after_its_sync() {
     }
 }
 
-/// Fails if a leader seems to report a decision before it has counted the votes.
+/// Fails if a message without a receipt arrives, or if it is lost while its receipt may still come.
 #[test]
-fn votes_are_counted_before_the_report() {
-    for line in [r#"{"decided":0}"#, r#"{"executed":[0,1]}"#] {
-        let mut nodes = TestRecorder::new();
-        nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-        nodes.feed(10_010, 0, &vote(0, 0));
-        nodes.sends(12_000, 0, 1, r#""Decide""#);
-        // The disk is slow, and the page polls for new steps.
-        assert_eq!(step(&nodes.0.take(40_000), 0, |it| matches!(it, What::Decided(_))), None);
-        nodes.feed(50_000, 0, r#"{"synced":1}"#);
-        nodes.feed(50_010, 0, line);
-        let moments = nodes.0.take(u64::MAX);
-        let text = "slot 0 is decided. It informs node 1 of the latest decisions.";
-        let decided = step(&moments, 0, |it| matches!(it, What::Decided(_)));
-        assert!(decided.is_some() && step_with(&moments, text) == decided, "{moments:?}");
+fn a_receipt_shows_that_earlier_messages_are_lost() {
+    let mut nodes = TestRecorder::new();
+    for us in [10_000, 20_000, 30_000] {
+        nodes.sends(us, 0, 1, r#""Accept","slots":[0,1]"#);
     }
+    nodes.receives(40_000, 1, 0, 20_000);
+    nodes.0.add_sentence(50_000, "The end.".to_owned());
+    let moments = nodes.0.take(u64::MAX);
+    let ends = moments.iter().map(|it| &it.what);
+    let ends: Vec<_> = ends.filter(|it| matches!(it, What::Got(_) | What::Lost(_))).collect();
+    assert_eq!(ends, [&What::Lost(0), &What::Got(1)]);
 }
 
-/// Fails if a lost proposal is shown as arriving, or if a proposal is shown as lost while its
-/// receiver waits for the disk.
+/// Fails if the arrow to a node without a trace waits for a receipt.
 #[test]
-fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
-    for is_lost in [true, false] {
-        let mut nodes = TestRecorder::new();
-        let accept = r#""Accept","slots":[0,1]"#;
-        nodes.sends(10_000, 0, 1, accept);
-        if is_lost {
-            nodes.sends(15_000, 1, 0, r#""Echo""#);
-        }
-        nodes.sends(20_000, 0, 1, accept);
-        nodes.feed(20_100, 1, &vote(0, 0));
-        nodes.0.add_sentence(30_000, "The end.".to_owned());
-        let moments = nodes.0.take(u64::MAX);
-        let lost = step(&moments, 1, |it| *it == What::Lost(0));
-        assert_eq!(
-            (lost.is_some(), step(&moments, 1, |it| *it == What::Got(0)).is_none()),
-            (is_lost, is_lost)
-        );
-        assert!(step(&moments, 1, |it| *it == What::Got(1)).is_some(), "{moments:?}");
-    }
+fn a_message_to_a_node_without_a_trace_arrives_in_the_next_step() {
+    let mut nodes = TestRecorder(Recorder::new(&[DOWN, "no trace"]));
+    nodes.feed(0, 0, &started("null"));
+    nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
+    nodes.0.add_sentence(20_000, "The end.".to_owned());
+    assert_eq!(nodes.0.running(), [NodeId(0)]);
+    let moments = nodes.0.take(u64::MAX);
+    let sent = step(&moments, 0, |it| matches!(it, What::Sent(_))).expect("an arrow");
+    assert_eq!(step(&moments, 1, |it| *it == What::Got(0)), Some(sent + 1));
 }
 
 /// Fails if a vote or a decision is shown as arriving although its sender dropped it.
@@ -130,16 +124,6 @@ fn a_message_that_its_sender_loses_does_not_arrive() {
         assert!(step(&moments, 0, |it| *it == What::Lost(id)).is_some(), "{moments:?}");
         assert_eq!(step(&moments, 0, |it| *it == What::Got(id)), None);
     }
-}
-
-/// Fails if a proposal is shown as arriving although the node learned its slots by catch-up.
-#[test]
-fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
-    let mut nodes = TestRecorder::new();
-    nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
-    nodes.feed(15_000, 1, r#"{"recorded":[0,{"learned":{"first":0,"end":1}}]}"#);
-    let moments = nodes.0.take(u64::MAX);
-    assert!(step(&moments, 1, |it| *it == What::Lost(0)).is_some(), "{moments:?}");
 }
 
 /// A node crashes while it writes a vote. Fails if the page misses the decided mark that was
@@ -173,23 +157,6 @@ fn nothing_reaches_a_dead_node() {
     let moments = nodes.0.take(u64::MAX);
     assert_eq!(step(&moments, 1, |it| matches!(it, What::Got(_))), None);
     assert!(step(&moments, 1, |it| matches!(it, What::Lost(_))).is_some(), "{moments:?}");
-}
-
-/// Fails if a step-down lacks the reason that its trace shows, or gets one that it does not show.
-#[test]
-fn a_leader_that_steps_down_says_why() {
-    let mut nodes = TestRecorder::new();
-    nodes.sends(10_000, 0, 1, r#""Heartbeat""#);
-    nodes.feed(20_000, 0, r#"{"recorded":[0,{"promised":{"round":3,"node":2,"incarnation":1}}]}"#);
-    nodes.sends(21_000, 0, 2, r#""Promise""#);
-    nodes.sends(30_000, 1, 0, r#""Heartbeat""#);
-    nodes.sends(40_000, 1, 0, r#""Canvass""#);
-    let moments = nodes.0.take(u64::MAX);
-    let texts =
-        ["Node 0 steps down because node 2 has the higher ballot 3.2.", "Node 1 steps down. "];
-    for text in texts {
-        assert!(step_with(&moments, text).is_some(), "{text}: {moments:?}");
-    }
 }
 
 /// Fails if an empty answer seems to carry a decided slot.
@@ -232,7 +199,7 @@ fn narration_uses_only_values_from_the_trace() {
 #[test]
 fn a_receipt_may_precede_its_message() {
     let mut recorder = Recorder::new(&[DOWN; 2]);
-    let details = Details { has_receipts: true, checksum: Some(7), ..Details::default() };
+    let details = Details { checksum: Some(7), ..Details::default() };
     let line = |text: &str| Line::read(text.as_bytes()).expect("a line");
     for node in [0, 1].map(NodeId) {
         recorder.record_detailed(0, node, &line(&started("null")), Some(&details));

@@ -73,7 +73,6 @@ function openExtras() {
     ? make("button", { type: "button", className: "link", textContent, title: "Go to this step", onclick: () => visit(indexOf(t)) })
     : textContent;
   drawOverview($("terms"), $("slots"), overview, colour, link);
-  $("estimates").hidden = !scene.has_estimates;
   $("cut").hidden = steps[0].t <= 1 && !overview.is_cut;
 }
 
