@@ -271,7 +271,7 @@ impl Bench {
         self.time_start("join, killed halfway", began, node, end).await?;
 
         let (file, began) = (self.folder.path().join("state.backup"), Instant::now());
-        let source = backup::fetch(&self.cluster, &file).await?.from;
+        let source = backup::fetch(&self.cluster, &file, false).await?.from;
         let (seconds, peak) = (began.elapsed().as_secs_f64(), self.peak_mb(source)?);
         println!("| backup | {seconds:.1} | {peak} | see restore |");
 
@@ -294,8 +294,9 @@ impl Bench {
     async fn time_restore(&mut self, name: &str, file: &Path) -> Outcome<()> {
         self.cluster = Cluster::from_addresses(name, &self.addresses)?;
         let (node, began, options) = (NodeId(0), Instant::now(), wal::Options::default());
-        let first = backup::restore(file, &self.cluster, node, &self.store(node), options, None)?;
-        self.time_start("restore", began, node, first).await?;
+        let restored =
+            backup::restore(file, &self.cluster, node, &self.store(node), options, None)?;
+        self.time_start("restore", began, node, restored.begin).await?;
         self.processes.clear();
         Ok(())
     }

@@ -10,7 +10,6 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
-use crate::client::NO_LEADER;
 use crate::cluster::{Cluster, RENUMBER};
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
@@ -129,7 +128,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
-    let (fetched, erased) = unanswered::run(&cluster, fetch(&cluster, target, args.erase_hidden))?;
+    let fetched = unanswered::run(&cluster, fetch(&cluster, target, args.erase_hidden))?;
     report(
         target,
         &format!(
@@ -143,7 +142,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
             start.elapsed().as_secs_f64()
         ),
     )?;
-    report_erased(args, target, erased)
+    report_erased(args, target, fetched.erased)
 }
 
 /// Says what the backup lacks. The flag may come from the environment, unnoticed.
@@ -168,21 +167,17 @@ fn report(target: &Path, line: &str) -> Result<(), Failure> {
 }
 
 /// Writes a backup. On SIGINT or SIGTERM, the unfinished file is removed before the command exits.
-async fn fetch(
-    cluster: &Cluster,
-    target: &Path,
-    erases: bool,
-) -> Result<(Fetched, Erased), Failure> {
+async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fetched, Failure> {
     // A write to a full pipe blocks this thread, so a signal handler would never run.
     if stream::is_stream(target) {
-        return Ok(backup::fetch_erasing(cluster, target, erases).await?);
+        return Ok(backup::fetch(cluster, target, erases).await?);
     }
     let on = |kind| signal(kind).map_err(|error| Failure::system(&error));
     let (mut interrupt, mut terminate) =
         (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
     let ended_by = |kind: SignalKind| Err(Failure::silent(128 + kind.as_raw_value() as u8));
     tokio::select! {
-        fetched = backup::fetch_erasing(cluster, target, erases) => Ok(fetched?),
+        fetched = backup::fetch(cluster, target, erases) => Ok(fetched?),
         _ = interrupt.recv() => ended_by(SignalKind::interrupt()),
         _ = terminate.recv() => ended_by(SignalKind::terminate()),
     }
@@ -202,7 +197,7 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         args.cluster.check_store(folder, store)?;
     }
     check_service(&stores, service, flags.service())?;
-    let (recovered, erased) = stores.back_up_erasing(service.machine, target, args.erase_hidden)?;
+    let recovered = stores.erasing(args.erase_hidden).back_up(service.machine, target)?;
     report(
         target,
         &format!(
@@ -215,7 +210,7 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
             size(recovered.bytes)
         ),
     )?;
-    report_erased(args, target, erased)?;
+    report_erased(args, target, recovered.erased)?;
     if let Some(why) = recovered.incomplete {
         let why = harmless(why.as_bytes());
         logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
@@ -282,8 +277,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     check_is_new(&args.cluster).map_err(|failure| failure.and(RENUMBER))?;
     let node = member(&cluster, args.id)?;
     let (options, first) = (args.ballast.options()?, args.first_slot.map(Slot));
-    let restored =
-        backup::restore_store(&args.backup, &cluster, node, &args.store, options, first)?;
+    let restored = backup::restore(&args.backup, &cluster, node, &args.store, options, first)?;
     volume::warn_if_outside(&args.store);
     crate::cli::write_line(&format!(
         "{}: node {} of {}, begins at slot {}",
@@ -331,12 +325,9 @@ impl From<backup::Error> for Failure {
         let status = match error {
             backup::Error::Store(error) => return Failure::from(error),
             backup::Error::Shelf(error) => return Failure::archive(&error),
-            // This variant is released, so only its text says what has timed out.
-            backup::Error::Unanswered { what, .. } if what.starts_with(NO_LEADER) => {
-                return unanswered::no_leader();
-            }
+            backup::Error::NoLeader => return unanswered::no_leader(),
             // A majority may have answered, so the errors of the others need not be the cause.
-            backup::Error::Unanswered { what, .. } => return unanswered::no_quorum(&what),
+            backup::Error::Unanswered { what } => return unanswered::no_quorum(&what),
             backup::Error::Refused(refusal) => {
                 return unanswered::by_link(refusal);
             }

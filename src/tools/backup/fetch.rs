@@ -16,9 +16,7 @@ use super::log_time::now_ms;
 use super::state::{Head, SnapshotSink};
 use super::{Error, custom_service};
 use crate::client::probe::download::Download;
-use crate::client::{
-    ClusterIdentity, LinkError, NO_LEADER, Present, Probe, admin, local_status_hint,
-};
+use crate::client::{ClusterIdentity, LinkError, Present, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
 use crate::services::table;
@@ -51,24 +49,18 @@ pub struct Fetched {
     pub entries: u64,
     /// The size of the file in bytes.
     pub bytes: u64,
+    /// What the backup leaves out.
+    pub(crate) erased: Erased,
 }
 
 /// Writes a backup of a running cluster to `target`: a new file, a pipe, or `-` for standard
-/// output. The backup holds every write that was acknowledged before the call.
+/// output. The backup holds every write that was acknowledged before the call. With `erases`, it
+/// lacks hidden text and deleted topics.
 ///
 /// # Errors
 ///
 /// If the file cannot be written, or if the members do not answer. No file is left behind.
-pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
-    fetch_erasing(cluster, target, false).await.map(|(fetched, _)| fetched)
-}
-
-/// Like [`fetch`]. With `erases`, the backup lacks hidden text and deleted topics.
-pub(crate) async fn fetch_erasing(
-    cluster: &Cluster,
-    target: &Path,
-    erases: bool,
-) -> Result<(Fetched, Erased), Error> {
+pub async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fetched, Error> {
     let mut file = Writer::create(target)?.erasing(erases);
     // The snapshot and all pages must come from one cluster.
     let _identity = ClusterIdentity::of(cluster);
@@ -109,7 +101,7 @@ pub(crate) async fn fetch_erasing(
     }
     let erased = file.end_erasure()?;
     let entries = archive.entries - base.entries;
-    Ok((Fetched { from, below, entries, bytes: file.finish()? }, erased))
+    Ok(Fetched { from, below, entries, bytes: file.finish()?, erased })
 }
 
 /// Asks the leader for a slot above all writes that were acknowledged so far.
@@ -122,9 +114,7 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
             return Ok(*frontier);
         }
         if start.elapsed() > PROGRESS_TIMEOUT {
-            let errors = answers.into_iter().filter_map(Result::err).collect();
-            let what = format!("{NO_LEADER}{}", local_status_hint());
-            return Err(Error::Unanswered { what, errors });
+            return Err(Error::NoLeader);
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -219,7 +209,7 @@ fn no_replica_error(below: Slot) -> Error {
         "timed out after {} s waiting for a replica to catch up to slot {below}",
         PROGRESS_TIMEOUT.as_secs()
     );
-    Error::Unanswered { what, errors: Vec::new() }
+    Error::Unanswered { what }
 }
 
 /// A reachable replica, with its status and connection.

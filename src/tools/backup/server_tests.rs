@@ -69,7 +69,7 @@ async fn back_up(machine: Blocks, entries: &[usize], target: &Path) {
             let ticket = client.submit(size.to_string().into()).await.expect("open");
             ticket.reply().await.expect("applied");
         }
-        backup::fetch(&servers.cluster, target).await
+        backup::fetch(&servers.cluster, target, false).await
     };
     timeout(3 * TEST_TIMEOUT, fetching).await.expect("in time").expect("a backup");
     servers.stop().await;

@@ -51,6 +51,8 @@ pub struct Stores {
     contents: Vec<Contents>,
     /// The folder of each store, and the fingerprint of its files.
     folders: Vec<(PathBuf, u32)>,
+    /// Whether the backup leaves out hidden text and deleted topics.
+    erases: bool,
 }
 
 /// A finished backup from stores.
@@ -68,6 +70,7 @@ pub struct Recovered {
     /// The reason why acknowledged writes may be missing: the stores are no majority, have only
     /// old copies of their logs, or have all lost a part of the history.
     pub incomplete: Option<String>,
+    pub(crate) erased: Erased,
 }
 
 /// The reason why no backup can be made from the stores.
@@ -196,7 +199,14 @@ impl Stores {
             first_voters,
             contents: Vec::new(),
             folders: Vec::new(),
+            erases: false,
         })
+    }
+
+    /// Chooses whether the backup leaves out hidden text and deleted topics.
+    #[cfg(feature = "cli")]
+    pub(crate) fn erasing(self, erases: bool) -> Stores {
+        Stores { erases, ..self }
     }
 
     /// Returns the incarnation of each store, in the order of the folders.
@@ -266,21 +276,11 @@ impl Stores {
     /// If the stores record another service or were emptied, if decided slots are missing, if the
     /// service cannot read the snapshot, or if the file cannot be written. No file is left behind.
     pub fn back_up<M: StateMachine>(
-        self,
-        machine: impl Fn() -> M,
-        target: &Path,
-    ) -> Result<Recovered, StoresError> {
-        self.back_up_erasing(machine, target, false).map(|(recovered, _)| recovered)
-    }
-
-    /// Like [`back_up`](Stores::back_up). With `erases`, hidden text and deleted topics go.
-    pub(crate) fn back_up_erasing<M: StateMachine>(
         mut self,
         machine: impl Fn() -> M,
         target: &Path,
-        erases: bool,
-    ) -> Result<(Recovered, Erased), StoresError> {
-        let mut file = Writer::create(target)?.erasing(erases);
+    ) -> Result<Recovered, StoresError> {
+        let mut file = Writer::create(target)?.erasing(self.erases);
         let service = self.service_of_backup(machine().service())?.to_owned();
         let (mut executor, recovered) = self.recover(machine)?;
         // Only a majority proves that a cluster has decided nothing.
@@ -308,7 +308,7 @@ impl Stores {
             Failed::Final(error) => error,
         })?;
         let erased = file.end_erasure()?;
-        Ok((Recovered { bytes: file.finish()?, ..recovered }, erased))
+        Ok(Recovered { bytes: file.finish()?, erased, ..recovered })
     }
 
     /// Returns the state and the archive for the backup, from the newest snapshot that is usable.
@@ -430,7 +430,8 @@ impl Stores {
         copy(&mut executor, |_| Ok(()))?;
         let entries = executor.archive().extent().entries - executor.retention().base().entries;
         let accepted = adopted.len() as u64;
-        Ok((executor, Recovered { decided, accepted, entries, bytes: 0, incomplete }))
+        let erased = Erased::default();
+        Ok((executor, Recovered { decided, accepted, entries, bytes: 0, incomplete, erased }))
     }
 
     /// Returns the service name for the backup's header. `machine` is the state machine's name.
