@@ -89,8 +89,8 @@ async fn final_orders() -> Result<(), Failed> {
     let ports = Ports::reserve(2)?;
     let silent = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at))).join(",");
     let orders = [
-        "retention --before=1",
-        "retention --max-age=1d",
+        "retention --yes --before=1",
+        "retention --yes --max-age=1d",
         "clock --set-back",
         "lock break door --token=1 --reason=test",
         "remove 1",

@@ -163,13 +163,13 @@ async fn lost() -> Result<(), Failed> {
     writer.say(1, 100).await?;
 
     cluster
-        .command(&format!("retention --before={next}"))
+        .command(&format!("retention --yes --before={next}"))
         .run()?
         .fails(exit::CONFIG, "corrupted")?;
     // The cut of `all` also reads the entries that closely precede it.
     writer.say(200, 4000).await?;
     let end = history::end(&mut cluster).await;
-    cluster.when_available(&format!("retention --before={}", end.0 - 1)).await?;
+    cluster.when_available(&format!("retention --yes --before={}", end.0 - 1)).await?;
     until("the alert ends", async || {
         Ok(!cluster.command("status --json").run()?.out.contains("HistoryLost"))
     })
