@@ -16,7 +16,6 @@ use indelible::wire::client::{FromNode, NodeStatus, Role, ToNode};
 use indelible::wire::frame;
 use indelible::wire::hello::{self, Greeting, Hello};
 use indelible::wire::introduction::Introduction;
-use indelible::wire::protocol::INTRODUCED;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::load::{Reader, Session};
@@ -134,7 +133,7 @@ impl Ours {
         let stream = BufReader::new(self.dialer.connect(self.links.own[leader]).await?);
         let cluster = self.cluster.identity();
         let client = tls::session_id(&cluster, new_id());
-        let hello = Hello::new(&cluster, hello::Caller::Client { client }).speaking(INTRODUCED);
+        let hello = Hello::new(&cluster, hello::Caller::Client { client });
         let mut caller = Caller { stream, leader: NodeId(leader as u16), client, last: 0 };
         caller.send(frame::framed(&hello)).await?;
         match frame::open(&caller.frame().await?)? {

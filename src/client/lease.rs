@@ -8,10 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Error;
 use crate::wire::client::ToNode;
 
 /// The state of a session's lease, as far as the client knows.
@@ -51,8 +49,6 @@ pub(super) struct LeaseState {
     is_ending: bool,
     /// Whether the leader had no room for the session, which therefore never gets a lease.
     is_refused: bool,
-    /// The callers that wait for the next renewal.
-    callers: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
 impl LeaseState {
@@ -66,7 +62,6 @@ impl LeaseState {
             due: None,
             is_ending: false,
             is_refused: false,
-            callers: Vec::new(),
         }
     }
 
@@ -101,40 +96,12 @@ impl LeaseState {
         self.asked = self.asked.split_off(&id);
         // The lease counts from this keep-alive. The leader may not have seen the later ones.
         self.extend(at);
-        self.answer_callers(&Ok(()));
         true
-    }
-
-    /// Returns a keep-alive with an id above `after`, for a caller that waits for its answer.
-    pub(super) fn renew(
-        &mut self,
-        after: u64,
-        caller: oneshot::Sender<Result<(), Error>>,
-        now: Instant,
-    ) -> Option<ToNode> {
-        self.callers.push(caller);
-        if !self.is_active() {
-            self.answer_callers(&Err(Error::UnknownSession));
-        }
-        // An earlier keep-alive would renew the lease from a time before this call.
-        self.asked.clear();
-        self.last = self.last.max(after);
-        self.ask(now)
     }
 
     /// Whether a keep-alive or the end of the session is unanswered.
     pub(super) fn is_waiting(&self) -> bool {
         !self.asked.is_empty() || self.is_ending
-    }
-
-    /// Whether a caller waits for a renewal.
-    fn is_awaited(&self) -> bool {
-        !self.callers.is_empty()
-    }
-
-    fn answer_callers(&mut self, result: &Result<(), Error>) {
-        // A caller may have stopped waiting.
-        self.callers.drain(..).for_each(|caller| drop(caller.send(result.clone())));
     }
 
     fn extend(&mut self, sent_at: Instant) {
@@ -154,7 +121,6 @@ impl LeaseState {
         self.lease = Lease::Over;
         self.asked.clear();
         self.is_ending = false;
-        self.answer_callers(&Err(Error::UnknownSession));
     }
 
     /// Begins to end a session that the leader had no room for. The leader ends it too, but may
@@ -209,7 +175,7 @@ impl LeaseState {
             self.due = Some(now + again.min(RETRY_DELAY));
             return Some(ToNode::End);
         }
-        self.due = Some(now + if self.is_awaited() { again.min(RETRY_DELAY) } else { again });
+        self.due = Some(now + again);
         self.last += 1;
         self.asked.insert(self.last, now);
         // A long outage must not fill the memory. The oldest answer would extend the lease least.
@@ -269,28 +235,6 @@ mod tests {
         assert_eq!(lease_state.overdue(asked_at + RETRY_DELAY), None);
         lease_state.on_busy(asked_at);
         asked(lease_state.overdue(asked_at + RETRY_DELAY));
-    }
-
-    /// Fails if a caller gets the answer to an older or foreign keep-alive. Also fails if the
-    /// caller's keep-alive is not retried soon, or if the caller waits for an ended session.
-    #[test]
-    fn a_caller_gets_the_answer_to_its_own_keep_alive() {
-        let (start, mut lease_state) = (Instant::now(), LeaseState::new(TTL * 100));
-        lease_state.on_applied(start);
-        let earlier = asked(lease_state.on_connected(start));
-        let (caller, mut answer) = oneshot::channel();
-        assert_eq!(asked(lease_state.renew(70, caller, start)), 71);
-        assert!(!lease_state.on_alive(earlier) && answer.try_recv().is_err());
-        let repeated = asked(lease_state.overdue(start + RETRY_DELAY));
-        assert!(lease_state.on_alive(repeated));
-        assert_eq!(answer.try_recv(), Ok(Ok(())));
-        for _before_and_after_the_end in 0..2 {
-            let (caller, mut answer) = oneshot::channel();
-            if lease_state.renew(0, caller, start).is_some() {
-                lease_state.on_ended();
-            }
-            assert_eq!(answer.try_recv(), Ok(Err(Error::UnknownSession)));
-        }
     }
 
     /// Fails if an ended session becomes active again, if `End` is not retried faster than a

@@ -1,7 +1,7 @@
 //! Decides how the members agree on the id of their cluster.
 //!
-//! The agreement takes no slot and writes nothing to the log, so slots keep their numbers, and an
-//! earlier release can still open the store. The members tell each other their [`IdState`]:
+//! The agreement takes no slot and writes nothing to the log, so slots keep their numbers. The
+//! members tell each other their [`IdState`]:
 //!
 //! 1. A member that votes and knows no id proposes a random one.
 //! 2. A node adopts any higher proposal, and any settled id.
@@ -53,8 +53,7 @@ struct Report {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Handshake {
     pub(crate) peer: NodeId,
-    /// An earlier release reports none.
-    pub(crate) theirs: Option<Affiliation>,
+    pub(crate) theirs: Affiliation,
     /// The number of the peer's configuration.
     pub(crate) configuration: u32,
     pub(crate) own: Affiliation,
@@ -70,7 +69,7 @@ impl Handshake {
         members: u16,
     ) -> Handshake {
         let configuration = theirs.configuration.as_ref().map_or(0, |it| it.number);
-        let theirs = theirs.affiliation.clone();
+        let theirs = theirs.evidence();
         Handshake { peer, theirs, configuration, own: mine.evidence(), members }
     }
 }
@@ -176,12 +175,6 @@ impl IdAgreement {
 
     fn record_report(&mut self, handshake: &Handshake) {
         let &Handshake { peer, ref theirs, configuration, ref own, members } = handshake;
-        let Some(theirs) = theirs else {
-            // The entry stays, so that the member is asked again. This node may be a twin's, and
-            // then the real member keeps its connections, and makes no new handshake.
-            self.reported.entry(peer).and_modify(|report| report.state = IdState::Missing);
-            return;
-        };
         let state = match own.relation(theirs, members) {
             Relation::SameCluster => theirs.id,
             // An id that was taken from another cluster would join the two for good.
@@ -218,7 +211,7 @@ impl IdAgreement {
     }
 
     /// Returns the members to ask for their state. There are none while any member has never
-    /// reported one: it is down or runs an earlier release, and its next handshake reports it.
+    /// reported one: it is down, and its next handshake reports it.
     fn awaited(&self, own: IdState, electorate: &Electorate) -> Vec<NodeId> {
         let mut awaited = Vec::new();
         for peer in &electorate.peers {
@@ -248,7 +241,7 @@ mod tests {
     /// Returns a handshake in which both sides hold this state.
     fn handshake(peer: NodeId, id: IdState) -> Handshake {
         let own = Affiliation { id, ..Affiliation::default() };
-        Handshake { peer, theirs: Some(own.clone()), configuration: 0, own, members: 2 }
+        Handshake { peer, theirs: own.clone(), configuration: 0, own, members: 2 }
     }
 
     fn next(own: IdState, may_vote: bool, reports: &[IdState]) -> Option<IdState> {
@@ -293,28 +286,14 @@ mod tests {
         agreement.on_stored();
 
         let mut answer = handshake(peer, Proposed(DRAWN));
-        answer.theirs = Some(Affiliation::default());
+        answer.theirs = Affiliation::default();
         for (now, is_asked) in [(5010, true), (5019, false), (5020, true), (5039, false)] {
             agreement.on_handshake(&answer);
             assert_eq!(advance(&mut agreement, now).1.contains(&peer), is_asked, "at {now}");
         }
-        answer.theirs = Some(answer.own.clone());
+        answer.theirs = answer.own.clone();
         agreement.on_handshake(&answer);
         assert_eq!(advance(&mut agreement, 5039).0, Some(Settled(DRAWN)));
-    }
-
-    /// Fails if one answer of a released twin ends the questions, so that no id is ever settled.
-    #[test]
-    fn a_member_is_asked_again_after_an_earlier_release_answered_for_it() {
-        let member = NodeId(1);
-        let of_member = handshake(member, Proposed(LOW));
-        let of_twin = Handshake { theirs: None, ..of_member.clone() };
-        let mut agreement = IdAgreement::default();
-        agreement.on_handshake(&of_twin);
-        assert_eq!(agreement.awaited(Proposed(LOW), &electorate(member)), []);
-        agreement.on_handshake(&of_member);
-        agreement.on_handshake(&of_twin);
-        assert_eq!(agreement.awaited(Proposed(LOW), &electorate(member)), [member]);
     }
 
     /// The only member reports its proposal to a learner. Then it adopts a higher one, which a

@@ -108,16 +108,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Picks a successor from the quorum that decides without this node, and probes its links.
-    /// Earlier releases do not forward such probes, so with them no transfer happens.
     fn check_successor(&mut self) {
         let voters = self.replica.fastest_voters();
         // If the quorum needs this node's vote, any other leader would wait for this disk too.
         if voters.len() < self.replica.config().quorum() {
             return;
         }
-        let versions = &self.peers.versions;
         // If none of them can lead, this node leads on, and tries again at the next slow verdict.
-        if let Ok(successor) = handover::next_in_ring(voters.clone(), &self.replica, versions) {
+        if let Ok(successor) = handover::next_in_ring(voters.clone(), &self.replica) {
             self.replica.check_links(successor, &voters);
         }
     }

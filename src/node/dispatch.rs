@@ -326,7 +326,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let mut commands = self.leasing.due_commands(ballot, replica, executor);
         commands.extend(clocks.set_back_after_restore(ballot, config, executor, &peers.reports));
         // The first check ends the cuts by log time alone, so it precedes a wake-up for one.
-        commands.extend(self.time_checks.due_check(time_ms, ballot, config, executor, peers));
+        commands.extend(self.time_checks.due_check(time_ms, ballot, executor));
         // Only a confirmed leader: one that is cut off would queue wake-ups that its successor has
         // already decided.
         if let Some(deadline_ms) = executor.deadline()

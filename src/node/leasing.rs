@@ -20,7 +20,8 @@
 use super::Output;
 use super::leases::Leases;
 use crate::paxos::{Ballot, ClientId, Command, Replica, RequestNumber};
-use crate::rsm::{Executor, Sessions, StateMachine};
+use crate::rsm::sessions::SessionTable;
+use crate::rsm::{Executor, StateMachine};
 use crate::wire::client::Refusal;
 
 /// A node's leases, and its progress in confirming its leadership.
@@ -121,7 +122,7 @@ impl Leasing {
         client: ClientId,
         id: u64,
         replica: &Replica,
-        sessions: &Sessions,
+        sessions: &SessionTable,
     ) -> Option<Output> {
         // The quorum has shown that this table is current, so a missing session has ended.
         let Some(ttl_ms) = sessions.ttl_ms(client) else { return Some(Output::Ended(client)) };

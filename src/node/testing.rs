@@ -10,7 +10,7 @@ use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
     ClientId, Config, Envelope, Incarnation, NodeId, Record, Request, RequestNumber, Slot, Timing,
 };
-use crate::rsm::{Extent, Sessions, Snapshot, StateMachine};
+use crate::rsm::{ExecutorState, Extent, Snapshot, StateMachine};
 use crate::wire::client::Outcome;
 use crate::wire::codec;
 
@@ -52,7 +52,7 @@ pub(super) fn snapshot_at(applied: u64) -> RecoveredFiles {
         hash: applied,
         checkpoint: None,
         archive: Extent::default(),
-        sessions: Sessions::default(),
+        sessions: ExecutorState::default(),
         machine: Bytes::new(),
     };
     let snapshots = vec![(Slot(applied), Bytes::from(codec::encode(&snapshot)))];
@@ -77,7 +77,7 @@ impl<M: StateMachine> TestCluster<M> {
         }
     }
 
-    /// Starts or restarts a node. Without settings, it runs behind the released adapter.
+    /// Starts or restarts a node. Without settings, it runs behind the adapter.
     pub(super) fn start(&mut self, id: u16, machine: M, settings: Option<Settings>) {
         self.open(id, machine, RecoveredFiles::default(), settings);
     }

@@ -1,7 +1,7 @@
 //! The macro with which a wrapper forwards the methods of a state machine.
 //!
 //! Invariant: the macro lists every method of the trait. Clippy's `missing_trait_methods` checks
-//! that on the wrapper `Hosted`, in `services/hosted.rs`.
+//! that on the boxed machine, in `services/hosted.rs`.
 
 // The crate that uses the macro need not depend on `bytes`.
 pub use bytes::Bytes;

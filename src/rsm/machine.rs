@@ -240,7 +240,7 @@ pub trait StateMachine {
     }
 
     /// Returns the first version in which rows of a built-in service expire by
-    /// [`elapse`](StateMachine::elapse). That version waits until every member knows time checks.
+    /// [`elapse`](StateMachine::elapse).
     #[doc(hidden)]
     fn elapses_from(&self) -> Option<u32> {
         None

@@ -18,9 +18,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::limits::TableUsage;
 use crate::paxos::{ClientId, Request, RequestNumber, Slot};
 
-// The released name. Within the crate, the table is a `SessionTable`.
-pub use super::state::ExecutorState as Sessions;
-
 /// The maximum number of replies kept for one session. A client has fewer requests in flight.
 pub const REPLIES_MAX: usize = 1024;
 
@@ -166,29 +163,29 @@ impl SessionTable {
     }
 
     /// The number of the last applied request in a client's session.
-    pub(super) fn last(&self, client: ClientId) -> Option<RequestNumber> {
+    pub(crate) fn last(&self, client: ClientId) -> Option<RequestNumber> {
         self.table.get(&client).map(|session| RequestNumber(session.last))
     }
 
     /// The time to live of a client's session in milliseconds; 0 means forever.
-    pub(super) fn ttl_ms(&self, client: ClientId) -> Option<u64> {
+    pub(crate) fn ttl_ms(&self, client: ClientId) -> Option<u64> {
         self.table.get(&client).map(|session| session.ttl_ms)
     }
 
     /// The leased sessions, each with its time to live in milliseconds.
-    pub(super) fn leased(&self) -> impl Iterator<Item = (ClientId, u64)> {
+    pub(crate) fn leased(&self) -> impl Iterator<Item = (ClientId, u64)> {
         let of = |(client, session): (&ClientId, &Session)| (*client, session.ttl_ms);
         self.table.iter().map(of).filter(|(_, ttl_ms)| *ttl_ms > 0)
     }
 
     /// Whether a client's session has ended recently.
-    pub(super) fn has_ended(&self, client: ClientId) -> bool {
+    pub(crate) fn has_ended(&self, client: ClientId) -> bool {
         self.ended_at.contains_key(&client)
     }
 
     /// Whether the table may have had a session of this client, and lost all record of it. The
     /// session did not begin below the slot `since`.
-    pub(super) fn may_have_forgotten(&self, client: ClientId, since: Slot) -> bool {
+    pub(crate) fn may_have_forgotten(&self, client: ClientId, since: Slot) -> bool {
         if self.table.contains_key(&client) || self.has_ended(client) {
             return false;
         }
@@ -207,13 +204,13 @@ impl SessionTable {
     }
 
     /// The number of sessions.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
 
     /// The usage of the table by leased sessions, in sessions and in the size of their replies. The
     /// others do not count: the abandoned ones are evicted, and the rest have a connection each.
-    pub(super) fn tables(&self, bounds: SessionBounds) -> [TableUsage; 2] {
+    pub(crate) fn tables(&self, bounds: SessionBounds) -> [TableUsage; 2] {
         [
             TableUsage::new("sessions", self.usage.leased, bounds.sessions),
             TableUsage::new("session_replies", self.usage.leased_bytes, bounds.reply_bytes),
@@ -223,7 +220,7 @@ impl SessionTable {
     /// Returns the sessions to evict, least recently used first. A session is evictable if it has
     /// no time to live and `is_in_use` is false for it. The most recently used ones stay, as long
     /// as they fit their share of the limits.
-    pub(super) fn surplus(
+    pub(crate) fn surplus(
         &self,
         bounds: SessionBounds,
         is_in_use: impl Fn(ClientId) -> bool,
@@ -257,7 +254,7 @@ impl SessionTable {
     }
 
     /// The outcome of a request.
-    pub(super) fn outcome(&self, client: ClientId, number: RequestNumber) -> Outcome {
+    pub(crate) fn outcome(&self, client: ClientId, number: RequestNumber) -> Outcome {
         match self.table.get(&client) {
             Some(session) if number.0 <= session.last => match session.replies.get(&number.0) {
                 Some((slot, reply)) => Outcome::Applied(*slot, reply.clone()),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::archive_store::Extent;
-use super::sessions::Sessions;
+use super::state::ExecutorState;
 use super::versions::Activations;
 use crate::paxos::{Digest, RetentionPolicy, Slot};
 
@@ -27,7 +27,7 @@ pub struct Snapshot {
     /// The extent of the archive at that slot.
     pub archive: Extent,
     /// The sessions of all clients. The value also carries the active version and the retention.
-    pub sessions: Sessions,
+    pub sessions: ExecutorState,
     /// The service's own state.
     pub machine: Bytes,
 }

@@ -10,7 +10,7 @@ use super::call::Call;
 use super::machine::StateMachine;
 use crate::paxos::Slot;
 
-/// The version with which every cluster begins, and the only one that earlier releases know.
+/// The version with which every cluster begins.
 pub(crate) const FIRST_VERSION: u32 = 1;
 
 /// The activated versions with their slots, in ascending order.
@@ -31,7 +31,7 @@ impl Activations {
         last.map_or(FIRST_VERSION, |(_, version)| *version)
     }
 
-    /// Whether a later version than the first is active, which earlier releases cannot run.
+    /// Whether a later version than the first is active.
     pub(crate) fn has_any(&self) -> bool {
         !self.0.is_empty()
     }
@@ -76,15 +76,14 @@ pub(super) fn newest(machine: &impl StateMachine) -> u32 {
     Call::of("newest_version").run(|| machine.newest_version()).max(FIRST_VERSION)
 }
 
-/// The words that identify the error of [`check_known`] inside an `ArchiveError`, which is released
-/// and has no variant for it.
-pub(crate) const OUTDATED: &str = "of the service, but this binary supports only versions up to";
-
 /// Checks that a machine knows a version.
 pub(super) fn check_known(machine: &impl StateMachine, version: u32) -> Result<(), String> {
     let newest = newest(machine);
     if newest < version {
-        return Err(format!("the cluster has activated version {version} {OUTDATED} {newest}"));
+        return Err(format!(
+            "the cluster has activated version {version} of the service, but this binary supports \
+             only versions up to {newest}"
+        ));
     }
     Ok(())
 }

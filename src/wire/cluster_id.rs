@@ -4,9 +4,9 @@
 //! address may be reused. Each side of a connection therefore sends its [`Affiliation`], and
 //! compares it with the other's before it believes anything else.
 //!
-//! The members need a moment to agree on an id (`node::cluster_id`), and earlier releases have
-//! none. Until then the stores serve as evidence: two clusters have no store in common, and the
-//! members of one cluster record each other's stores before they vote together.
+//! The members need a moment to agree on an id (`node::cluster_id`). Until then the stores serve
+//! as evidence: two clusters have no store in common, and the members of one cluster record each
+//! other's stores before they vote together.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -43,7 +43,7 @@ pub(crate) struct Affiliation {
     /// The stores that the members reported when the node's store was made for them.
     pub(crate) inherited: Stores,
     /// Whether the node may belong to a cluster with which it has nothing in common. This holds for
-    /// an earlier release, and for a replacement store that was created without asking a member.
+    /// a replacement store that was created without asking a member.
     pub(crate) is_incomplete: bool,
 }
 
@@ -209,7 +209,6 @@ impl Introduction {
         if self.is_from_stranger(mine, members) {
             return Some(Rejection::Stranger);
         }
-        // An earlier release also lists stores that have only called. It sends its own greeting.
         let newest = *self.affiliation.as_ref()?.stores.0.get(&node)?;
         (newest > store).then_some(Rejection::Replaced(newest))
     }
@@ -254,10 +253,15 @@ mod tests {
             ("a twin is founded", &upgraded, node(Missing, &[0, 5]), OtherCluster),
             ("a replacement", &upgraded, replacement.clone(), SameCluster),
             ("a replacement and a new twin", &replacement, founder.clone(), OtherCluster),
-            ("a replacement and a released twin", &replacement, incomplete(&[7, 8]), OtherCluster),
-            ("a founder and a released twin", &founder, incomplete(&[4, 5, 6]), OtherCluster),
-            ("a released replacement", &settled, incomplete(&[0, 5]), Unknown),
-            ("a released twin", &settled, incomplete(&[4, 5, 6]), OtherCluster),
+            (
+                "a replacement and an incomplete twin",
+                &replacement,
+                incomplete(&[7, 8]),
+                OtherCluster,
+            ),
+            ("a founder and an incomplete twin", &founder, incomplete(&[4, 5, 6]), OtherCluster),
+            ("an incomplete replacement", &settled, incomplete(&[0, 5]), Unknown),
+            ("an incomplete twin", &settled, incomplete(&[4, 5, 6]), OtherCluster),
             ("founders", &node(Missing, &[1]), node(Missing, &[0, 2]), Unknown),
         ];
         for (case, one, other, expected) in cases {

@@ -1,13 +1,12 @@
 //! Formats and parses the refusal texts that programs act on.
 //!
-//! A refusal is sent as a sentence, because releases 0.1.0 and 0.2.0 send and expect one. The
-//! receiver parses the sentence to choose retries, exit statuses and advice. These texts are
-//! therefore part of the protocol, and never change. [`readable`] rewords them for display.
+//! A refusal is sent as a sentence, which the receiver parses to choose retries, exit statuses and
+//! advice. These texts are therefore part of the protocol. [`readable`] rewords them for display.
 //!
 //! A sentence must match a whole template. Names, addresses and paths appear only in the template's
 //! fields, so user input cannot change which reason is recognized.
 //!
-//! Three released types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
+//! Three types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
 //! `node::Unchanged`. Tests check that these parse as the right reason.
 
 mod wording;

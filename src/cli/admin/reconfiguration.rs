@@ -177,12 +177,9 @@ mod tests {
             assert_eq!(failure.to_string(), format!("{shown}. {advice}"));
             assert!(failure.is(Status::Unavailable), "{failure:?}");
         }
-        // The text of these refusals already includes the advice.
-        let other_kind = Impossible::OtherKind(one, true).into();
-        for why in [Unchanged::EarlierRelease(one), Unchanged::Unheard(one, two), other_kind] {
-            let why = why.to_string();
-            assert_eq!(with_remedy(Reason::parse(&why), &why), readable(&why));
-        }
+        // The text of this refusal already includes the advice.
+        let why = Impossible::OtherKind(one, true).to_string();
+        assert_eq!(with_remedy(Reason::parse(&why), &why), readable(&why));
     }
 
     /// Fails if a change that the command itself rejects gets other advice than the leader's

@@ -65,22 +65,8 @@ pub async fn connect(address: &str, tls: Option<&Tls>) -> Result<Stream, Failed>
     let Some(tls) = tls else { return Ok(socket.into()) };
     tls.reload_if_changed();
     match tls.call(socket).await {
-        Err(failed) if failed.may_lack_tls() && !tls.is_required() => {
-            Ok(dns::connect(address).await?.into())
-        }
+        Err(Failed::Plain) if !tls.is_required() => Ok(dns::connect(address).await?.into()),
         outcome => outcome,
-    }
-}
-
-impl Failed {
-    /// Whether the other end may be a node without TLS. Releases up to 0.5.0 do not say so, and
-    /// just close the connection.
-    fn may_lack_tls(&self) -> bool {
-        match self {
-            Failed::Plain => true,
-            Failed::Io(error) => is_closed(error),
-            Failed::Refused(_) | Failed::Distrusted(_) => false,
-        }
     }
 }
 
@@ -221,8 +207,7 @@ fn failed(error: io::Error, folder: &Path) -> Failed {
         Some(error) => Failed::Distrusted(fault(error)),
         None if is_closed(&error) => Failed::Io(io::Error::new(
             error.kind(),
-            "the node closed the connection during the TLS handshake; it may be busy, stopped, or \
-             running an older release without a certificate",
+            "the node closed the connection during the TLS handshake; it may be busy or stopped",
         )),
         None => Failed::Io(error),
     }

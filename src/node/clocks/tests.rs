@@ -43,16 +43,15 @@ impl StateMachine for Polls {
 }
 
 impl TestCluster<Polls> {
-    /// Starts three nodes, of which node 0 leads. The `released` ones neither report nor correct.
-    fn with_clocks(offsets_ms: [i64; 3], released: &[u16]) -> Self {
+    /// Starts three nodes, of which node 0 leads.
+    fn with_clocks(offsets_ms: [i64; 3]) -> Self {
         let mut cluster = Self::new(100);
         cluster.offsets_ms = offsets_ms;
         for id in 0..3 {
             let settings = Settings::new(cluster.clock(id), None);
-            cluster.start(id, Polls::default(), (!released.contains(&id)).then_some(settings));
+            cluster.start(id, Polls::default(), Some(settings));
             for peer in (0..3).filter(|peer| *peer != id) {
-                let protocol = if released.contains(&peer) { REPORTS - 1 } else { NEWEST };
-                cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
+                cluster.handle(id, Event::Speaks(NodeId(peer), NEWEST));
             }
         }
         cluster.run(1500);
@@ -97,8 +96,7 @@ fn one_wrong_clock_neither_moves_nor_stops_log_time() {
         for jumps in [false, true] {
             let mut offsets_ms = [0; 3];
             offsets_ms[usize::from(wrong)] = offset_ms;
-            let mut cluster =
-                TestCluster::with_clocks(if jumps { [0; 3] } else { offsets_ms }, &[]);
+            let mut cluster = TestCluster::with_clocks(if jumps { [0; 3] } else { offsets_ms });
             cluster.offsets_ms = offsets_ms;
             assert_eq!(cluster.send(wrong, &[]), 0);
             cluster.open_poll(3000);
@@ -116,7 +114,7 @@ fn one_wrong_clock_neither_moves_nor_stops_log_time() {
 /// Fails if the last report of a dead member counts for ever, or if one of two clocks is blamed.
 #[test]
 fn the_earlier_of_two_clocks_decides() {
-    let mut cluster = TestCluster::with_clocks([0, 0, YEAR_MS], &[]);
+    let mut cluster = TestCluster::with_clocks([0, 0, YEAR_MS]);
     cluster.nodes.remove(&2);
     cluster.run(11_000);
     cluster.offsets_ms[0] = YEAR_MS;
@@ -131,24 +129,10 @@ fn the_earlier_of_two_clocks_decides() {
     );
 }
 
-/// Fails if a released member stops log time, if its timestamp passes the leader unchecked, if a
-/// follower forwards its wrong time to a released leader, or if such a cluster gets a new command.
-#[test]
-fn released_members_neither_stop_nor_move_log_time() {
-    for (released, wrong) in [(&[1, 2][..], 1), (&[2], 0), (&[2], 2), (&[0], 1)] {
-        let mut offsets_ms = [0; 3];
-        offsets_ms[usize::from(wrong)] = YEAR_MS;
-        let mut cluster = TestCluster::with_clocks(offsets_ms, released);
-        assert_eq!(cluster.send(wrong, &[]), 0, "{released:?}, {wrong}");
-    }
-    let refused = TestCluster::with_clocks([0; 3], &[2]).node(0).set_time_back();
-    assert!(refused.is_err_and(|why| why.to_string().ends_with("upgrade, start or remove node 2")));
-}
-
 /// Fails if log time stays ahead, if that is not reported, or if a deadline is not moved with it.
 #[test]
 fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
-    let mut cluster = TestCluster::with_clocks([YEAR_MS; 3], &[]);
+    let mut cluster = TestCluster::with_clocks([YEAR_MS; 3]);
     cluster.open_poll(3000);
     cluster.offsets_ms = [0; 3];
     cluster.run(5000);
@@ -163,7 +147,7 @@ fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
 /// Fails if a report that waited in a queue is taken for a slow clock.
 #[test]
 fn delayed_report_is_not_mistaken_for_a_slow_clock() {
-    let mut cluster = TestCluster::with_clocks([0; 3], &[]);
+    let mut cluster = TestCluster::with_clocks([0; 3]);
     let mut paused = cluster.nodes.remove(&1).expect("runs");
     paused.peers.reports.expire_timer();
     let late = paused.due_reports();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::node::testing::{STEP_MS, TestCluster, request};
 use crate::node::{Event, NodeInput, Settings};
-use crate::paxos::ClientId;
+use crate::paxos::{ClientId, Retain, RetentionPolicy};
 use crate::rsm::{Archive, Context};
 use crate::wire::protocol::NEWEST;
 
@@ -42,18 +42,32 @@ impl StateMachine for Lines {
 }
 
 impl TestCluster<Lines> {
-    /// Starts three nodes, of which node 0 leads, and node 2 speaks this protocol.
-    fn speaking(protocol: u16) -> Self {
+    /// Starts three nodes, of which node 0 leads.
+    fn running() -> Self {
         let mut cluster = Self::new(100);
         cluster.has_stopped_clocks = true;
-        for id in 0..3 {
-            cluster.start(id, Lines::default(), Some(Settings::new(cluster.now_ms, None)));
-            for (peer, protocol) in (0..).zip([NEWEST, NEWEST, protocol]) {
-                cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
+        cluster.start_only(0..3);
+        cluster
+    }
+
+    /// Stops all nodes and restarts two, so that the leader has never heard from node 2.
+    fn restarted_beside_a_dead_member() -> Self {
+        let mut cluster = Self::running();
+        cluster.start_only(0..2);
+        cluster.run(4000);
+        cluster
+    }
+
+    fn start_only(&mut self, ids: std::ops::Range<u16>) {
+        self.nodes.clear();
+        self.messages.clear();
+        for id in ids.clone() {
+            self.start(id, Lines::default(), Some(Settings::new(self.now_ms, None)));
+            for peer in ids.clone().filter(|peer| *peer != id) {
+                self.handle(id, Event::Speaks(NodeId(peer), NEWEST));
             }
         }
-        cluster.run(1500);
-        cluster
+        self.run(1500);
     }
 
     fn set_short(&mut self, id: u16, is_short: bool) {
@@ -71,7 +85,7 @@ impl TestCluster<Lines> {
 /// applied, or if a retry at another leader hides the refusal.
 #[test]
 fn messages_need_a_majority_with_free_space() {
-    let mut cluster = TestCluster::speaking(NEWEST);
+    let mut cluster = TestCluster::running();
     cluster.set_short(2, true);
     assert_eq!(cluster.send(1, 0, "line"), None);
     cluster.set_short(1, true);
@@ -88,19 +102,41 @@ fn messages_need_a_majority_with_free_space() {
 /// Fails if the last majority fills its disks.
 #[test]
 fn a_member_that_is_down_has_no_space() {
-    let mut cluster = TestCluster::speaking(NEWEST);
+    let mut cluster = TestCluster::running();
     cluster.set_short(0, true);
     cluster.nodes.remove(&2);
     cluster.run(4000);
     assert_eq!(cluster.send(1, 0, "line"), Some(Shortage::Disk));
 }
 
-/// Fails if a stand-in is proposed that a member would pass to its state machine.
+/// Fails if a stand-in waits until every member has connected.
 #[test]
-fn limits_are_not_enforced_while_an_older_release_is_a_member() {
-    let mut cluster = TestCluster::speaking(SHORTAGES - 1);
-    (0..2).for_each(|id| cluster.set_short(id, true));
+fn restarted_leader_beside_a_dead_member_rejects_writes_on_a_full_disk() {
+    let mut cluster = TestCluster::restarted_beside_a_dead_member();
     assert_eq!(cluster.send(1, 0, "line"), None);
+    cluster.set_short(0, true);
+    assert_eq!(cluster.send(2, 0, "line"), Some(Shortage::Disk));
+}
+
+/// Fails if evictions wait until every member has connected.
+#[test]
+fn restarted_leader_beside_a_dead_member_evicts_sessions() {
+    let mut cluster = TestCluster::restarted_beside_a_dead_member();
+    (0..6).for_each(|client| assert_eq!(cluster.send(client, 0, "5 MiB"), None));
+    cluster.run_with_clients(40, [&[1], &[2], &[]]);
+    assert_eq!(cluster.sessions_after_request(100), [0, 1, 2, 5]);
+}
+
+/// Fails if the first retention order waits until every member has connected.
+#[test]
+fn restarted_leader_beside_a_dead_member_accepts_a_retention_order() {
+    let mut cluster = TestCluster::restarted_beside_a_dead_member();
+    let policy = RetentionPolicy::new(None, Some(5000));
+    let leader = cluster.nodes.values_mut().find(|node| node.replica.is_leading());
+    let order = Retain::Policy(policy, Vec::new());
+    leader.expect("one leads").retain(Some(order), false).expect("accepted");
+    cluster.run(500);
+    assert_eq!(cluster.node(1).executor.retention().policy(), policy);
 }
 
 impl TestCluster<Lines> {
@@ -122,7 +158,7 @@ impl TestCluster<Lines> {
 /// an owner goes, of a client at any node, or of one that returns before the next request.
 #[test]
 fn only_abandoned_sessions_are_evicted() {
-    let mut cluster = TestCluster::speaking(NEWEST);
+    let mut cluster = TestCluster::running();
     (0..6).for_each(|client| assert_eq!(cluster.send(client, 0, "5 MiB"), None));
     cluster.run_with_clients(9, [&[], &[], &[]]);
     assert_eq!(cluster.sessions_after_request(100), [0, 1, 2, 3, 4, 5]);
@@ -139,7 +175,7 @@ fn only_abandoned_sessions_are_evicted() {
 #[test]
 fn leased_session_over_the_limit_is_rejected_permanently() {
     const HOUR_MS: u64 = 3_600_000;
-    let mut cluster = TestCluster::speaking(NEWEST);
+    let mut cluster = TestCluster::running();
     cluster.node(0).limits.session_bounds.sessions = 2;
     (0..3).for_each(|client| assert_eq!(cluster.send(client, 0, ""), None));
     (3..5).for_each(|client| assert_eq!(cluster.send(client, HOUR_MS, ""), None));

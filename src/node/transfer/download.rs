@@ -11,8 +11,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::TransferFailed;
 use super::entry_stream::{self, Decoder};
 use super::message::{Offer, Stream};
@@ -102,11 +100,6 @@ impl Download {
         }
     }
 
-    /// The number of the snapshot's bytes that have arrived.
-    pub(super) fn snapshot_length(&self) -> u64 {
-        self.spool.length()
-    }
-
     /// Stores the next bytes of the stream that is arriving.
     pub(super) fn append(
         &mut self,
@@ -126,17 +119,6 @@ impl Download {
         archive: &Archive,
     ) -> Result<(), TransferFailed> {
         archive.or_fault(self.spool.append(bytes)).ok_or(TransferFailed)
-    }
-
-    /// Stores whole entries that continue the archive.
-    pub(super) fn append_entries(&mut self, entries: Vec<(Slot, Bytes)>, archive: &mut Archive) {
-        // A range may have brought the beginning of the first entry, which must not count twice.
-        if let Stage::Archive(_, decoder) = &mut self.stage {
-            *decoder = Decoder::default();
-        }
-        for (slot, body) in entries {
-            archive.append(slot, body);
-        }
     }
 
     /// Whether the snapshot is complete, is wrong, and has bytes from before a restart. Those were

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::entry_stream::Encoder;
 use super::*;
 use crate::node::snapshot_codec::Opened;
-use crate::rsm::{Extent, Sessions, Snapshot, SnapshotStore};
+use crate::rsm::{ExecutorState, Extent, Snapshot, SnapshotStore};
 use crate::storage::archive::sim::SimFiles;
 use crate::wire::codec;
 
@@ -31,7 +31,7 @@ fn source_with(entries: u64, entry_bytes: usize, state_bytes: usize) -> (Offered
         hash: entries,
         checkpoint: None,
         archive: archive.extent(),
-        sessions: Sessions::default(),
+        sessions: ExecutorState::default(),
         machine: Bytes::from(vec![7; state_bytes]),
     };
     let bytes = Bytes::from(codec::encode(&snapshot));
@@ -49,8 +49,7 @@ fn begun() -> (Transfer, Archive) {
 
 /// Returns a source's answer, after a round trip through the codec.
 fn answer(request: &TransferMessage, (offered, archive): &(Offered, Archive)) -> TransferMessage {
-    let source =
-        Source { snapshot: offered, archive, chunk_bytes: CHUNK_BYTES, load: Load::default() };
+    let source = Source { snapshot: offered, archive, load: Load::default() };
     let answer = source.answer(request, &mut Encoder::default());
     let bytes = codec::encode(&answer.expect("a request is answered"));
     assert!(bytes.len() < crate::wire::frame::PEER_BYTES_MAX);
@@ -66,7 +65,7 @@ fn fetch(
 ) -> (Result<Option<ReceivedSnapshot>, TransferFailed>, usize) {
     for asked in 1..=most {
         transfer.resume_snapshot(0).expect("readable");
-        let request = transfer.ask(archive, true, 0).expect("an answer releases a request");
+        let request = transfer.ask(archive, 0).expect("an answer releases a request");
         match transfer.take(answer(&request, source), archive, 0) {
             Ok(None) => (),
             ended => return (ended, asked),
@@ -119,16 +118,16 @@ fn offer_of_already_applied_slots_is_rejected() {
 #[test]
 fn a_request_is_repeated_only_if_it_was_lost() {
     let (mut transfer, mut archive) = begun();
-    assert_eq!(transfer.ask(&archive, true, 5), Some(TransferMessage::WantOffer));
-    assert_eq!(transfer.ask(&archive, true, 14), None);
-    let probe = transfer.ask(&archive, true, 15).expect("a probe");
-    assert_eq!(transfer.ask(&archive, true, 25).as_ref(), Some(&probe));
+    assert_eq!(transfer.ask(&archive, 5), Some(TransferMessage::WantOffer));
+    assert_eq!(transfer.ask(&archive, 14), None);
+    let probe = transfer.ask(&archive, 15).expect("a probe");
+    assert_eq!(transfer.ask(&archive, 25).as_ref(), Some(&probe));
     let answer = answer(&probe, &source(200));
     assert!(matches!(&answer, TransferMessage::ArchiveChunk(_, entries) if entries.is_empty()));
     assert!(transfer.take(answer.clone(), &mut archive, 26).is_ok());
-    assert_eq!(transfer.ask(&archive, true, 26), Some(TransferMessage::WantOffer));
+    assert_eq!(transfer.ask(&archive, 26), Some(TransferMessage::WantOffer));
     assert!(transfer.take(answer, &mut archive, 27).is_ok());
-    assert!(matches!(transfer.ask(&archive, true, 36), Some(TransferMessage::WantArchive(_))));
+    assert!(matches!(transfer.ask(&archive, 36), Some(TransferMessage::WantArchive(_))));
 }
 
 /// Fails if the peers that come first take turns among themselves, although they never answer.
@@ -148,20 +147,17 @@ fn every_peer_gets_its_turn_while_the_sources_are_silent() {
     assert_eq!(turns, [(10, 2), (20, 3), (40, 1), (50, 2)]);
 }
 
-/// The source changes its release at random, and messages are lost. Fails if an earlier release
-/// is asked for a range, or if the beginning of an entry outlives the arrival of all of it.
+/// Fails if a lost request is not repeated, or if an entry is assembled from the wrong ranges.
 #[test]
-fn a_transfer_survives_losses_and_changes_of_the_release() {
+fn a_transfer_survives_losses() {
     let theirs = source(1000);
     for seed in 0..5 {
         let (mut transfer, mut archive) = begun();
-        let (mut rng, mut has_ranges) = (fastrand::Rng::with_seed(seed), true);
+        let mut rng = fastrand::Rng::with_seed(seed);
         let is_done = (0..10_000).any(|now| {
-            has_ranges ^= rng.u8(..10) == 0;
-            let ask = || transfer.ask(&archive, has_ranges, now);
+            let ask = || transfer.ask(&archive, now);
             let requests: Vec<_> = std::iter::from_fn(ask).collect();
             requests.iter().filter(|_| rng.u8(..4) > 0).any(|request| {
-                assert!(has_ranges || !matches!(request, TransferMessage::WantRange(..)));
                 let taken = transfer.take(answer(request, &theirs), &mut archive, now);
                 taken.expect("no fault").is_some()
             })

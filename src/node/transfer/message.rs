@@ -16,19 +16,18 @@ pub(crate) enum TransferMessage {
     WantOffer,
     /// Offers the newest snapshot of this node.
     Offer(Offer),
-    /// Requests the bytes of the snapshot at this slot, from this offset on.
+    /// Not sent any more. The variant keeps the numbers of the following ones.
     WantSnapshot(Slot, u64),
-    /// A part of a snapshot: its slot, the offset, and the bytes.
+    /// Not sent any more, like `WantSnapshot`.
     SnapshotChunk(Slot, u64, Bytes),
-    /// Requests the archive entries from this slot on.
+    /// A probe, which detects lost requests and keeps the offer alive. The slot identifies it.
     WantArchive(Slot),
-    /// A part of the archive: the requested slot, and the entries from there on.
+    /// The answer to a probe: its slot, and no entries.
     ArchiveChunk(Slot, Vec<(Slot, Bytes)>),
     /// Offers a snapshot taken after a reconfiguration, with its configuration and the first slot
     /// in which that applies. The receiver needs these members to count quorums correctly.
     OfferAmong(Offer, Slot, Members),
-    /// Requests a range of a stream that belongs to the offer of this slot. This variant and the
-    /// next need the protocol version [`RANGES`](crate::wire::protocol::RANGES).
+    /// Requests a range of a stream that belongs to the offer of this slot.
     WantRange(Slot, Stream, Range<u64>),
     /// The answer to `WantRange`: its slot and stream, the offset, the bytes, and the source's
     /// load.

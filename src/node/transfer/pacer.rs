@@ -51,11 +51,6 @@ impl Pacer {
         self.earn(load.bytes.saturating_sub(before.bytes).saturating_mul(2));
     }
 
-    /// Paces the next request, because the source does not report its load.
-    pub(super) fn assume_load(&mut self) {
-        self.paced = 1;
-    }
-
     /// Returns whether a request may be sent now, and counts the request if so.
     pub(super) fn admit(&mut self, now: u64) -> bool {
         let chunks = (now - self.credited_at) / self.chunk_ticks;

@@ -63,8 +63,8 @@ enum Stage {
 /// The time for which a source waits for a receiver's next request, in election timeouts.
 pub(super) const TIMEOUT_ELECTIONS: u64 = 8;
 
-/// The bytes of its snapshot that a receiver is expected to write in a tick. Releases up to 0.4.0
-/// send no requests meanwhile.
+/// The bytes of its snapshot that a receiver is expected to write in a tick. A slow receiver gets
+/// that much extra time.
 const WRITE_BYTES_PER_TICK: u64 = 32 << 10;
 
 impl Receivers {

@@ -4,7 +4,6 @@ use super::fetch_tests::{CHUNK_BYTES, source};
 use super::*;
 use crate::rsm::Extent;
 use crate::storage::archive::sim::SimFiles;
-use crate::wire::protocol::NEWEST;
 
 const SOURCE: NodeId = NodeId(1);
 const RECEIVER: NodeId = NodeId(2);
@@ -38,10 +37,8 @@ impl Pair {
 
     /// Returns the source's answers to the requests that are due.
     fn answers(&mut self) -> Vec<TransferMessage> {
-        let mut versions = PeerVersions::default();
-        versions.record(SOURCE, NEWEST);
         assert!(self.receiver.resume(&mut self.received, 0).expect("in memory"));
-        let requests = self.receiver.requests(&self.received, &versions, 0);
+        let requests = self.receiver.requests(&self.received, 0);
         requests.into_iter().filter_map(|(_, request)| self.serve(&request, 0)).collect()
     }
 

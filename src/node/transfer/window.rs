@@ -74,11 +74,6 @@ impl Window {
         self.in_flight.is_empty() && self.lost.is_empty() && self.arrived.is_empty()
     }
 
-    /// Forgets all requests and chunks.
-    pub(super) fn clear(&mut self) {
-        *self = Window::new(self.chunk_bytes, self.heartbeat_ticks, self.round_trip);
-    }
-
     /// Returns the range to request next, if there is room. `missing` is the rest of the stream.
     pub(super) fn next_range(&self, missing: Range<u64>) -> Option<Range<u64>> {
         if self.in_flight.len() as u64 >= self.size {

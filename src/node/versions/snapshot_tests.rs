@@ -1,13 +1,10 @@
 //! Tests how the active version appears in an encoded snapshot.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use crate::paxos::{
     ClientId, Command, Request, RequestNumber, Retain, RetentionPolicy, Slot, TimeCheck,
 };
-use crate::rsm::sessions::Session;
 use crate::rsm::versions::testing::Counter;
 use crate::rsm::{Executor, Snapshot, StateMachine};
 use crate::wire::codec;
@@ -71,10 +68,9 @@ fn retention_has_a_fixed_layout() {
     assert_eq!(fixture("snapshot.aging", &executor), executor.snapshot());
 }
 
-/// Fails if the released type `Sessions`, or its encoding, leaves out the activations, the
-/// retention or an ended session. A program may build a snapshot from it.
+/// Fails if the encoding leaves out the activations, the retention or an ended session.
 #[test]
-fn the_public_sessions_carry_the_whole_state_of_the_executor() {
+fn a_snapshot_carries_the_whole_state_of_the_executor() {
     let mut executor = after(2, true);
     let client = ClientId(2);
     let number = RequestNumber(1);
@@ -84,7 +80,7 @@ fn the_public_sessions_carry_the_whole_state_of_the_executor() {
     for command in [Command::Request(leased), Command::End(client), cut] {
         executor.apply(executor.applied(), &command);
     }
-    let sessions = codec::decode(&codec::encode(executor.sessions())).expect("readable");
+    let sessions = codec::decode(&codec::encode(&executor.snapshot().sessions)).expect("readable");
     let mut restored = Executor::new(Counter::knowing(2));
     restored.restore(&Snapshot { sessions, ..executor.snapshot() });
     assert_eq!((restored.version(), restored.archive().first()), (2, Slot(2)));
@@ -98,14 +94,4 @@ fn fixture(name: &str, executor: &Executor<Counter>) -> Snapshot {
         std::fs::write(&path, codec::encode(&executor.snapshot())).expect("writable");
     }
     codec::decode(&std::fs::read(path).expect("a file")).expect("readable")
-}
-
-/// Fails if earlier releases, which expect a plain map, can decode a table with activations.
-#[test]
-fn earlier_releases_read_only_the_table_of_the_first_version() {
-    type Released = (BTreeMap<ClientId, Session>, BTreeMap<Slot, ClientId>);
-    let is_read = |activates| {
-        codec::decode::<Released>(&codec::encode(after(2, activates).sessions())).is_ok()
-    };
-    assert_eq!((is_read(false), is_read(true)), (true, false));
 }

@@ -172,25 +172,6 @@ impl Record {
         matches!(self, Record::Accepted(run) if run.first < slot)
     }
 
-    /// Whether this record holds a command that passes the test.
-    pub(crate) fn has_command(&self, test: impl Fn(&Command) -> bool) -> bool {
-        match self {
-            Record::Accepted(run) => run.commands.iter().any(test),
-            Record::Learned { commands, .. } => commands.iter().any(test),
-            Record::Imported { accepted, .. } => accepted.iter().any(|it| test(&it.command)),
-            Record::Promised(_)
-            | Record::Decided(_)
-            | Record::Incarnation { .. }
-            | Record::Trimmed { .. }
-            | Record::Standing { .. }
-            | Record::Heard { .. }
-            | Record::Moved { .. }
-            | Record::Testified { .. }
-            | Record::Lost { .. }
-            | Record::Members { .. } => false,
-        }
-    }
-
     /// The total number of promises and votes that this record states, if any.
     #[must_use]
     pub fn commitments(&self) -> Option<u64> {

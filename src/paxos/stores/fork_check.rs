@@ -14,7 +14,7 @@
 //!
 //! The sender may itself be the copy, so `dispute` decides which of the two stops.
 //!
-//! The check is not part of the safety argument, because earlier releases do not run it.
+//! The check is not part of the safety argument.
 
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::{ClientId, Command, RequestNumber};

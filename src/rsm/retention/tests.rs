@@ -96,7 +96,6 @@ fn retention_truncates_only_entries_beyond_its_limits() {
 fn new_policy_truncates_old_history_and_survives_a_snapshot() {
     let mut executor = Executor::new(Journal);
     (0..5).for_each(|slot| drop(executor.apply(Slot(slot), &line(slot, 1000 * slot, 1))));
-    assert!(!executor.is_extended());
     let dates = vec![(Slot(2), 1000), (Slot(4), 3000)];
     let order = Retain::Policy(RetentionPolicy::new(Some(2500), None), dates);
     executor.apply(Slot(5), &Command::Retain(order));

@@ -14,7 +14,7 @@
 //! restores a snapshot without a part that it cannot follow.
 //!
 //! Invariant: a state has the first layout that holds it. Members of different releases thus write
-//! equal snapshots, and a cluster can downgrade until it uses a new feature.
+//! equal snapshots, also during a rolling upgrade.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -48,7 +48,6 @@ const DECIDED_STEP: u64 = ENDED_SLOTS / 16;
 pub(crate) async fn serve(
     client: ClientId,
     frames: Frames<Connection>,
-    protocol: u16,
     leader: Option<NodeId>,
     principal: Option<Principal>,
     shared: Shared,
@@ -61,7 +60,7 @@ pub(crate) async fn serve(
     // would ignore a given buffer until the socket has more data.
     let reading = Cursor::new(parts.read_buf.freeze()).chain(reading);
     let stream = FramedRead::new(reading, frame::codec(frame::REQUEST_BYTES_MAX));
-    let replies = ReplyQueue::new(writing, protocol, shared.dropper());
+    let replies = ReplyQueue::new(writing, shared.dropper());
     let (subscribe, subscribed) = mpsc::channel(4);
     let jobs = shared.jobs.clone();
     let updates = UpdateSender {

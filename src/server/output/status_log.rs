@@ -142,8 +142,7 @@ impl StatusLog {
                 count,
                 "this node needs another snapshot: the member that sent the last one truncated its \
                  log before this node could catch up. If this keeps happening, raise --log-bytes \
-                 on all members, upgrade that member if it runs 0.4.0 or earlier, or reduce the \
-                 write rate"
+                 on all members, or reduce the write rate"
             );
         }
     }

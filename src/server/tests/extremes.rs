@@ -16,7 +16,6 @@ use crate::rsm::MemoryArchive;
 use crate::server::{Options, Server};
 use crate::storage::wal::MemoryWal;
 use crate::wire::client::{FromNode, Order, ToNode};
-use crate::wire::protocol::NEWEST;
 
 /// Returns the messages of a client with this number in each field. An `Order::Bomb` is missing,
 /// because it is meant to kill.
@@ -75,7 +74,7 @@ async fn extreme_numbers_in_requests_do_not_crash_a_node() {
         is_well(&servers).await;
         let client = ClientId(if number == 0 { 0 } else { u128::MAX });
         for message in messages(client, number) {
-            let mut caller = RawClient::speaking(&servers, client, NEWEST).await;
+            let mut caller = RawClient::greeted(&servers, client).await;
             // The order fills any skipped slots, and its answer follows the work for the message.
             caller.send(&message).await;
             caller.send(&ToNode::Order { id: LAST, order: Order::Heal }).await;

@@ -11,7 +11,6 @@ use crate::client::{Client, Options};
 use crate::paxos::{ClientId, Request, RequestNumber, Slot};
 use crate::rsm::sessions::ENDED_SLOTS;
 use crate::wire::client::{FirstRequest, FromNode, Refusal, ToNode};
-use crate::wire::protocol::NEWEST;
 
 fn leased(servers: &TestServers, id: u128) -> Client {
     let options = Options { ttl: Duration::from_secs(600), ..Options::default() };
@@ -45,7 +44,7 @@ async fn a_first_request_is_refused_once_its_session_may_be_forgotten() {
 
     let (client, number, body) = (ClientId(2), RequestNumber(1), Bytes::from_static(b"pay"));
     let request = Request { client, number, low_water: number, ttl_ms: 1000, time_ms: 0, body };
-    let mut late = RawClient::speaking(&servers, client, NEWEST).await;
+    let mut late = RawClient::greeted(&servers, client).await;
     late.send(&ToNode::First(FirstRequest { since: Slot(0), is_post: false, request })).await;
     let answer = loop {
         let message = late.receive::<FromNode>().await.expect("an answer");

@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::bad_clients::{RawClient, request};
+use super::bad_clients::RawClient;
 use super::{TEST_TIMEOUT, TestServers};
 use crate::client::{Client, Error, Options, Reply, Way, new_id};
-use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
+use crate::paxos::{ClientId, NodeId, Slot};
 use crate::rsm::{Archive, Context, StateMachine};
-use crate::wire::client::{FromNode, Outcome, ToNode};
+use crate::wire::client::{FromNode, ToNode};
 use crate::wire::frame::ANSWER_BYTES_MAX;
 
 /// The longest reply that fits into a frame.
@@ -104,35 +104,6 @@ async fn a_long_entry_ends_a_subscription_right_before_it() {
     servers.stop().await;
 }
 
-/// Fails if a long message of any kind ends the connection. Also fails if a client of release 0.2.0
-/// gets an unknown message, or never learns that its request was applied.
-#[tokio::test]
-async fn a_client_of_protocol_4_keeps_its_connection() {
-    let servers = TestServers::of(1, Inflating::default);
-    let client = Client::connect(&servers.cluster);
-    let long = send(&client, "entry", ANSWER_BYTES_MAX).await.expect("applied").slot;
-    send(&client, "entry", 1).await.expect("applied");
-    let mut old = RawClient::speaking(&servers, ClientId(7), 4).await;
-    old.send(&ToNode::Subscribe { from: Slot(0) }).await;
-    old.send(&ToNode::Query { id: 1, body: "all".into() }).await;
-    let mut outcomes = Vec::new();
-    for (number, kind) in [(1, "reply"), (2, "notice")] {
-        old.send(&request(7, number, format!("{kind} {ANSWER_BYTES_MAX}").into())).await;
-        outcomes.push(loop {
-            match old.receive().await.expect("connected") {
-                FromNode::Reply { number: RequestNumber(n), outcome, .. } if n == number => {
-                    break outcome;
-                }
-                FromNode::Entries { next, .. } => assert_eq!(next, long, "nothing beyond"),
-                FromNode::Pulse | FromNode::Queued(_) | FromNode::Leader(_) => (),
-                other => panic!("{other:?}"),
-            }
-        });
-    }
-    assert_eq!(outcomes, [Outcome::Forgotten, Outcome::Applied(Bytes::new())]);
-    servers.stop().await;
-}
-
 /// Fails if the node closes the connection, or answers more queries at once than its queue holds.
 /// This client never retries.
 #[tokio::test]
@@ -140,7 +111,7 @@ async fn queries_that_arrive_together_are_all_answered() {
     const QUERIES: u64 = 160;
     let servers = TestServers::of(1, Inflating::default);
     send(&Client::connect(&servers.cluster), "reply", 1).await.expect("a node leads");
-    let mut reader = RawClient::speaking(&servers, ClientId(7), 5).await;
+    let mut reader = RawClient::greeted(&servers, ClientId(7)).await;
     for id in 0..QUERIES {
         reader.send(&ToNode::Query { id, body: "page".into() }).await;
     }

@@ -34,7 +34,6 @@ use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, is_lasting};
 use crate::wire::introduction::Introduction;
 use crate::wire::multiplex::{SessionCall, SessionEvent};
-use crate::wire::protocol::NEWEST;
 use crate::wire::reason::Reason;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -456,15 +455,10 @@ async fn dial_scripted(name: &str, mode: Option<Mode>, answers: &[Script]) -> Li
     }
     let answering = async {
         for answer in answers {
-            let (mut socket, _) = listener.accept().await.expect("a caller");
+            let (socket, _) = listener.accept().await.expect("a caller");
             match answer {
                 Script::Crowded => tls::refuse_crowded(socket),
                 Script::Close => drop(socket),
-                Script::RequireTls => {
-                    let refusal = Greeting::Refused(Reason::TlsRequired.format(&[]));
-                    socket.write_all(&frame::framed(&refusal)).await.expect("connected");
-                    let _closed = socket.read_to_end(&mut Vec::new()).await;
-                }
             }
         }
     };
@@ -476,7 +470,6 @@ async fn dial_scripted(name: &str, mode: Option<Mode>, answers: &[Script]) -> Li
 enum Script {
     Crowded,
     Close,
-    RequireTls,
 }
 
 /// Fails if a crowded node's reason does not reach the caller, or if the caller takes the node for
@@ -490,15 +483,15 @@ async fn connection_limit_error_is_retryable() {
     }
 }
 
-/// Fails if a node that stops during a handshake counts as a permanent refusal, directly or through
-/// the fallback to plain TCP. Also fails without that fallback, which earlier releases need.
+/// Fails if a node that stops during a handshake counts as a permanent refusal, or makes the
+/// client fall back to plain TCP.
 #[tokio::test]
 async fn interrupted_handshake_is_retryable() {
     let required = dial_scripted("cut", Some(Mode::Require), &[Script::Close]).await;
-    let script = [Script::Close, Script::RequireTls];
-    let preferred = dial_scripted("cut", Some(Mode::Prefer), &script).await;
+    let preferred = dial_scripted("cut", Some(Mode::Prefer), &[Script::Close]).await;
     for error in [required, preferred] {
         assert!(matches!(error, LinkError::Unreachable(..)), "{error}");
+        assert!(error.to_string().contains("it may be busy or stopped"), "{error}");
     }
 }
 
@@ -536,7 +529,7 @@ async fn a_client_multiplexes_only_its_own_sessions() {
     let stream =
         tls::connect(&servers.cluster.nodes[0].address, Some(&ann)).await.expect("trusted");
     let mut frames = Frames::new(stream, frame::codec(1 << 20));
-    let hello = BoundId::new(Some(&ann), ClientId(1)).hello("lanes").speaking(NEWEST);
+    let hello = BoundId::new(Some(&ann), ClientId(1)).hello("lanes");
     frames.feed(frame::seal(&hello)).await.expect("connected");
     frames.send(frame::seal(&Introduction::own(None))).await.expect("connected");
     for _greeting_and_introduction in 0..2 {

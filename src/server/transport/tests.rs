@@ -240,9 +240,12 @@ async fn a_newer_connection_of_a_peer_ends_the_older_one_first() {
     let caller = Caller::Peer { from, to, incarnation, address: "a:1".to_owned() };
     let hello = frame::seal(&Hello::new("room", caller));
     let mut new = TcpStream::connect(&peer.address).await.expect("listens");
-    new.write_all(&[framed(&hello), framed(&frame::seal(&pre_vote(7)))].concat())
-        .await
-        .expect("connected");
+    let introduction = frame::seal(&crate::wire::introduction::Introduction::own(None));
+    new.write_all(
+        &[framed(&hello), framed(&introduction), framed(&frame::seal(&pre_vote(7)))].concat(),
+    )
+    .await
+    .expect("connected");
     let _reading = accept_peer(answer(&listener).await);
     assert_eq!(within(events.recv()).await, Some(Event::Reset(NodeId(0))));
     assert_eq!(round(within(events.recv()).await), 7);
@@ -403,6 +406,6 @@ async fn a_greeting_lists_the_members_of_a_large_cluster() {
     let calling = dial(peer.clone(), identity("room", 0), Arc::clone(&book));
     let (answered, answer) = within(async { tokio::join!(answering, calling) }).await;
     answered.expect("it is welcome");
-    let Ok(Answer::Welcome(_, _, found)) = answer else { panic!("not welcome: {answer:?}") };
+    let Ok(Answer::Welcome(_, found)) = answer else { panic!("not welcome: {answer:?}") };
     assert_eq!(found.len(), usize::from(MEMBERS));
 }

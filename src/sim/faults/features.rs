@@ -5,7 +5,7 @@
 
 use fastrand::Rng;
 
-/// A part of a run that is drawn as a whole. New ones go last, since the position is the salt.
+/// A part of a run that is drawn as a whole. New ones go last, since the discriminant is the salt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
     /// The faults last twenty times as long: about 100,000 events.
@@ -14,9 +14,7 @@ pub(crate) enum Feature {
     Founding,
     /// The operator formats a lost store as if its node were new.
     Reformat,
-    /// Some members run earlier releases.
-    OldReleases,
-    ChangesOfMembers,
+    ChangesOfMembers = 4,
     /// The session table is tiny, and the run lasts long enough for evictions.
     Sessions,
     Retention,
@@ -50,7 +48,7 @@ impl Feature {
             Feature::OvertakenAccepts => 1.0 / 2.0,
             Feature::Rollout => 1.0 / 7.0,
             Feature::Retention => 1.0 / 5.0,
-            Feature::OldReleases | Feature::ChangesOfMembers => 1.0 / 4.0,
+            Feature::ChangesOfMembers => 1.0 / 4.0,
             Feature::LateCommits => 2.0 / 5.0,
         }
     }

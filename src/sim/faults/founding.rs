@@ -2,7 +2,7 @@
 //!
 //! A *founding store* is a store that `--init` creates on an empty volume. In these runs, one or
 //! two volumes are lost and come back as founding stores. Such a store must never count in a quorum
-//! if its node has voted before. Nodes before release 0.3.0 begin on ordinary stores.
+//! if its node has voted before.
 
 use crate::paxos::{AcceptorState, Incarnation, NodeId};
 use crate::sim::report::effects::Effect;

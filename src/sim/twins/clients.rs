@@ -98,7 +98,7 @@ impl Twins {
                 continue;
             }
             if place.side != side {
-                // A node of an earlier release may show too little to be refused.
+                // A replacement that has asked no member may show too little to be refused.
                 let is_excluded = !has_met_majority || answer.evidence.is_incomplete;
                 assert!(is_excluded, "a write from the client of {side:?} reached {place}");
                 self.log(place, "accepts a write from the other cluster's client", "");

@@ -1,11 +1,8 @@
 //! The identity of a store, which never changes.
 //!
-//! Version 2 of the file marks an automatically formatted store (`paxos::stores::founding`). Older
-//! releases refuse version 2. That is intended, since they would let the store vote too early.
-//!
-//! Version 3 flags a store that has seen the activation of a service version. Older releases would
-//! take its log or its snapshots for damaged, and refuse that version as well. Version 4 does the
-//! same for time checks, which release 0.4.0 does not know.
+//! Version 2 of the file marks a store that must not vote yet (`paxos::stores::founding`). Every
+//! other store has version 4. Versions 1 and 3 hold the same value, and are raised when the store
+//! is opened, because the binaries that wrote them would take newer commands for corruption.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -38,7 +35,7 @@ pub(super) enum IdentityFormat {
     Plain = 1,
     Founding = 2,
     Versioned = 3,
-    Aging = 4,
+    Current = 4,
 }
 
 impl IdentityFormat {
@@ -127,7 +124,7 @@ impl Identity {
             Err(Error::Newer { found: 2, .. }) => IdentityFormat::Founding,
             Err(Error::Newer { found: 3, .. }) => IdentityFormat::Versioned,
             // For a format above this one, the second read fails, and names the newest known one.
-            Err(Error::Newer { .. }) => IdentityFormat::Aging,
+            Err(Error::Newer { .. }) => IdentityFormat::Current,
             read => return Ok((read?.ok_or_else(missing)?, IdentityFormat::Plain)),
         };
         Ok((format.file().read(path)?.ok_or_else(missing)?, format))
@@ -143,11 +140,11 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::paxos::{Command, Record, Slot, TimeCheck, Wal};
+    use crate::paxos::Wal;
     use crate::storage::wal::{Options, Store};
 
-    /// Fails if the founding flag changes its encoding, or is readable in the released format. Also
-    /// fails if opening the store clears the flag, or if `end_founding` does not.
+    /// Fails if the founding flag changes its encoding, if opening the store clears the flag, or if
+    /// `end_founding` does not.
     #[test]
     fn the_mark_of_a_founding_store_lasts_until_it_is_removed() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -160,34 +157,25 @@ mod tests {
         assert!(Store::open(path).expect("opens").is_founding());
         Store::open(path).expect("opens again").end_founding().expect("written");
         assert!(!Store::open(path).expect("still opens").is_founding());
-        assert_eq!(FILE.read(&file).expect("the format of the releases"), Some(identity));
     }
 
-    /// Fails if an activation or a time check reaches the log of a store that releases open, if any
-    /// other command ends downgrades, or if the format changes its encoding.
+    /// Fails if a format changes its encoding, or if an older one stays after the store is opened.
     #[test]
-    fn an_activation_marks_the_store() {
+    fn opening_a_store_raises_an_older_format() {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, file) = (folder.path(), folder.path().join("identity"));
         let identity = Identity::new("room", NodeId(1), Incarnation(7));
         Store::format(path, &identity, Options { ballast_bytes: 0 }).expect("created");
-        let commands = [Command::Noop, Command::Activate(2), Command::Noop];
-        let formats = (0..).zip(commands).map(|(slot, command)| {
-            let learned = Record::Learned { first: Slot(slot), commands: vec![command] };
-            Store::open(path).expect("opens").commit(&[learned]).expect("written");
-            Identity::read(&file).expect("readable").1 as u8
-        });
-        assert_eq!(formats.collect::<Vec<_>>(), [1, 3, 3]);
-        let fixture = include_bytes!("../../../tests/fixtures/identity.v3");
-        assert_eq!(fs::read(&file).expect("written"), fixture);
-
-        let check = TimeCheck { time_ms: 1, previous: None, elapsed_ms: 0, order: None };
-        for (slot, command) in (3..).zip([Command::TimeCheck(check), Command::Activate(3)]) {
-            let learned = Record::Learned { first: Slot(slot), commands: vec![command] };
-            Store::open(path).expect("opens").commit(&[learned]).expect("written");
+        let current = include_bytes!("../../../tests/fixtures/identity.v4");
+        assert_eq!(fs::read(&file).expect("written"), current);
+        identity.write(&file, IdentityFormat::Plain).expect("writable");
+        let v1 = fs::read(&file).expect("written");
+        let v3 = include_bytes!("../../../tests/fixtures/identity.v3");
+        for older in [&v1[..], v3] {
+            fs::write(&file, older).expect("writable");
+            assert_eq!(Store::open(path).expect("opens").identity(), &identity);
+            assert_eq!(fs::read(&file).expect("written"), current);
         }
-        let fixture = include_bytes!("../../../tests/fixtures/identity.v4");
-        assert_eq!(fs::read(&file).expect("written"), fixture);
     }
 
     #[test]

@@ -13,8 +13,7 @@
 //! With `--commit sled`, the journal bypasses the tail. Each commit is then one step, with
 //! ascending values and no signpost. The commit is acknowledged when the step is on disk.
 //!
-//! Release 0.1.0 reports a signpost as a value of a later version, and refuses the store. A clean
-//! stop moves all values to sled and removes the signpost, so release 0.1.0 can open the store.
+//! A clean stop moves all values to sled and removes the signpost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -347,8 +346,7 @@ impl Drop for Journal {
         if !self.has_room() {
             tracing::info!(
                 target: LOG_TARGET,
-                "{path}: skipping the shutdown checkpoint: not enough free space. No data is lost, \
-                 but downgrading to release 0.1.0 requires this checkpoint"
+                "{path}: skipping the shutdown checkpoint: not enough free space. No data is lost"
             );
         } else if let Err(error) = self.drain_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");

@@ -98,7 +98,7 @@ async fn a_backup_waits_for_a_slow_snapshot() {
 /// way into a new store, or if a small state gets the newer format.
 #[tokio::test]
 async fn a_frozen_state_is_backed_up_and_restored_in_pieces() {
-    for (count, format) in [(2, 1), (35, 3)] {
+    for (count, format) in [(2, 2), (35, 3)] {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, store) = (folder.path().join("backup"), folder.path().join("store"));
         let machine = Blocks { count, delay: Duration::ZERO };

@@ -105,15 +105,6 @@ const TEXTS: &[(&str, &str)] = &[
         "node {node} cannot vote yet because it is {count} slots behind; wait for it to catch up",
     ),
     (
-        "node {node} runs an earlier release, which knows no changes: upgrade it first",
-        "node {node} runs a release that does not support membership changes; upgrade it first",
-    ),
-    (
-        "node {node} has not answered since node {leader} started: try again in a moment",
-        "the membership was not changed, because node {node} has not responded since node {leader} \
-         started; try again in a moment",
-    ),
-    (
         "node {node} cannot become the leader: it does not answer",
         "node {node} cannot become the leader: it is not responding",
     ),

@@ -10,7 +10,6 @@ use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::{Affiliation, ClusterId, IdState};
 use crate::wire::hello::Greeting;
 use crate::wire::introduction::Introduction;
-use crate::wire::protocol::NEWEST;
 
 fn settle_id(book: &AddressBook) {
     let id = IdState::Settled(ClusterId(1));
@@ -60,7 +59,7 @@ async fn listener_rejects_a_foreign_node_only_after_a_second_handshake() {
             let mut frames = Frames::new(stream, frame::codec(frame::ANSWER_BYTES_MAX));
             let Identity { node: from, incarnation, address, .. } = identity("room", 0);
             let caller = Caller::Peer { from, to: NodeId(1), incarnation, address };
-            let hello = Hello::new("room", caller).speaking(NEWEST);
+            let hello = Hello::new("room", caller);
             frames.send(frame::seal(&hello)).await.expect("connected");
             skip_frame(&mut frames).await;
             settle_id(&book);

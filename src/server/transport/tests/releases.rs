@@ -6,58 +6,35 @@ use futures_util::SinkExt;
 use super::*;
 use crate::wire::hello::Greeting;
 use crate::wire::introduction::Introduction;
-use crate::wire::protocol::NEWEST;
 
-/// Accepts a connection like release 0.1.0, which welcomes protocol 3 and refuses all others.
-async fn answer_like_0_1_0(listener: &TcpListener) -> Result<Frames, u16> {
+/// Accepts a connection like a node of protocol 8, which welcomes callers of any newer protocol.
+async fn answer_with_protocol_8(listener: &TcpListener) -> Frames {
     let (stream, _) = within(listener.accept()).await.expect("a call");
     let mut frames = Frames::new(stream, frame::codec(1024));
-    let bytes = within(frames.next()).await.expect("a hello").expect("a frame");
-    let hello: Hello = frame::open(&bytes).expect("a hello that every release can read");
-    let greeting = if hello.protocol == 3 {
-        Greeting::Welcome { node: NodeId(1), leader: None, found: Vec::new() }
-    } else {
-        Greeting::Refused(format!("this node speaks protocol 3, not {}", hello.protocol))
-    };
+    within(frames.next()).await.expect("a hello").expect("a frame");
+    let greeting = Greeting::Welcome { node: NodeId(1), leader: None, found: Vec::new() };
+    let mut introduction = Introduction::own(None);
+    introduction.protocol = 8;
     frames.send(frame::seal(&greeting)).await.expect("connected");
-    if hello.protocol == 3 { Ok(frames) } else { Err(hello.protocol) }
+    frames.send(frame::seal(&introduction)).await.expect("connected");
+    frames
 }
 
-/// A peer refuses the newest protocol. Fails if the node gives up on that peer, sends it an
-/// introduction (which it would misread as a message), or retries the newest protocol each time.
+/// Fails if only the side that is called checks the protocol. The caller would then send messages
+/// that the older node cannot decode.
 #[tokio::test]
-async fn a_node_of_an_earlier_release_is_called_with_its_protocol() {
+async fn nodes_and_clients_reject_an_older_node_and_name_the_upgrade() {
+    const ADVICE: &str = "upgrade a running cluster to 0.10.0 first";
     let (listener, peer) = port().await;
-    let outgoing = start(peer);
-    assert_eq!(answer_like_0_1_0(&listener).await.expect_err("refused"), NEWEST);
-    for _ in 0..2 {
-        let mut frames = answer_like_0_1_0(&listener).await.expect("the protocol of 0.1.0");
-        outgoing.send(pre_vote(1));
-        let first = within(async {
-            loop {
-                tokio::select! {
-                    first = frames.next() => return first,
-                    () = sleep(Duration::from_millis(1)) => outgoing.send(pre_vote(1)),
-                }
-            }
-        });
-        let bytes = first.await.expect("connected").expect("a frame");
-        assert_eq!(frame::open::<Envelope>(&bytes).expect("a message"), pre_vote(1));
-    }
-}
+    let calling = dial(peer.clone(), identity("room", 0), book(&peer));
+    let (answer, _connection) = tokio::join!(calling, answer_with_protocol_8(&listener));
+    let error = answer.expect_err("the peer is too old");
+    assert!(error.contains(ADVICE), "{error}");
 
-/// Fails if a node keeps using the earlier protocol with an upgraded peer until their connection
-/// breaks, which may take months.
-#[tokio::test]
-async fn node_reconnects_to_an_upgraded_peer() {
-    let (listener, peer) = port().await;
-    let book = book(&peer);
-    book.set_protocol(NodeId(1), 3);
-    let dropper = Loss::default().dropper(0, 1);
-    let _outgoing = Outgoing::start(peer, identity("room", 0), dropper, Arc::clone(&book));
-    let _earlier = answer_like_0_1_0(&listener).await.expect("the protocol of 0.1.0");
-    book.raise_protocol(NodeId(1), NEWEST);
-    assert_eq!(answer_like_0_1_0(&listener).await.expect_err("called anew"), NEWEST);
+    let calling = crate::client::Probe::dial(&peer.address, "room", Duration::from_secs(60));
+    let (probe, _connection) = tokio::join!(calling, answer_with_protocol_8(&listener));
+    let error = probe.expect_err("the node is too old").to_string();
+    assert!(error.contains(ADVICE), "{error}");
 }
 
 /// Fails if a message of a later release ends the connection.
@@ -109,7 +86,7 @@ async fn frames_that_arrive_with_the_hello_are_processed() {
     };
     let (from, to, incarnation) = (NodeId(0), NodeId(1), Incarnation(1));
     let caller = Caller::Peer { from, to, incarnation, address: "a:1".to_owned() };
-    let hello = frame::seal(&Hello::new("room", caller).speaking(NEWEST));
+    let hello = frame::seal(&Hello::new("room", caller));
     let introduction = frame::seal(&Introduction::own(None));
     let all = [framed(&hello), framed(&introduction), framed(&frame::seal(&long))].concat();
     let mut stream = TcpStream::connect(&peer.address).await.expect("listens");
