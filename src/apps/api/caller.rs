@@ -71,7 +71,7 @@ fn secret_in_header(parts: &Parts) -> Option<String> {
 impl Caller {
     /// Looks the caller up by its secret. Without a tokens file, uses the parameter `name` instead.
     fn of(gateway: &Gateway, parts: &Parts, secret: Option<&str>) -> Result<Caller, Error> {
-        let given = input::field(parts.uri.query().unwrap_or_default(), "name", Charset::Unicode)?;
+        let given = input::field(parts.uri.query().unwrap_or_default(), "name", Charset::Utf8)?;
         let Some(tokens) = &gateway.tokens else {
             if ["forwarded", "x-forwarded-for"].iter().any(|it| parts.headers.contains_key(*it)) {
                 let message = "requests forwarded by a proxy require authentication; start the \

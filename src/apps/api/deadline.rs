@@ -43,7 +43,7 @@ struct Estimate {
 
 /// The earliest time at which a call may have arrived, by the gateway's clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Arrival(u64);
+struct Arrival(u64);
 
 impl LogClock {
     /// Starts a task that samples the estimate for as long as the clock exists.
@@ -94,21 +94,8 @@ pub(super) async fn submit(
     service: &ServiceClient,
     command: Bytes,
 ) -> Result<(Slot, Bytes), Error> {
-    submit_since(service, arrival(service), command).await
-}
-
-/// Returns the arrival of a call that has just been read.
-pub(super) fn arrival(service: &ServiceClient) -> Arrival {
-    lock(&service.clock.0).arrival(wall_ms())
-}
-
-/// Like [`submit`], for a call that was read earlier.
-pub(super) async fn submit_since(
-    service: &ServiceClient,
-    arrival: Arrival,
-    command: Bytes,
-) -> Result<(Slot, Bytes), Error> {
     let estimate = &service.clock.0;
+    let arrival = lock(estimate).arrival(wall_ms());
     // A late command has had no effect, and its reply has corrected the estimate for a second one.
     for _ in 0..2 {
         let sent_ms = wall_ms();

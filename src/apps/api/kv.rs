@@ -13,16 +13,16 @@ use utoipa::{IntoParams, ToSchema};
 use super::budget::Reservation;
 use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{self, NoParams, Params, Segments};
+use super::input::{self, Kind, NoParams, Params, Segments};
 use super::keys::Key as IdempotencyKey;
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
+use super::topics::ask;
 use super::topics::listing::{self, Batch, Listing};
-use super::topics::read::ask_last;
 use super::topics::write::{self, Conditions, SLOT_HEADER};
 use super::unused::{NoBody, NoConditions};
 use super::{Gateway, content_range};
-use crate::services::all::topics::{Action, Answer, Data, Selection};
+use crate::services::all::topics::{Action, Answer, Data, Query, Selection};
 use crate::services::kv::{self, KeyValue};
 
 /// The path of a key.
@@ -68,7 +68,8 @@ pub(super) struct ValueBody(Data);
 /// Store a value
 ///
 /// The body is any UTF-8 text of up to 190 KiB, and is stored exactly as sent. The value is text
-/// unless the content type declares JSON. Retention never removes a key's current value.
+/// unless the content type declares JSON. An empty body must be declared as `text/plain`. Retention
+/// never removes a key's current value.
 #[utoipa::path(
     put, path = "/v1/kv/{key}", operation_id = "put_key",
     params(KeyPath, Conditions, IdempotencyKey),
@@ -132,7 +133,9 @@ async fn read_value(
     reservation: Reservation,
 ) -> Result<Response, Error> {
     let topics = Selection(vec![key.to_owned()]);
-    let Answer::Last { mut events, .. } = ask_last(service, topics, String::new()).await? else {
+    let Answer::Last { mut events, .. } =
+        ask(service, Query::Last { topics, after: String::new() }).await?
+    else {
         return Err(Error::unexpected());
     };
     let Some((slot, event)) = events.pop() else {
@@ -177,7 +180,7 @@ async fn read_page(
 ) -> Result<Response, Error> {
     let ask_batch = |after| async move {
         let Answer::Last { events, has_more, .. } =
-            ask_last(service, topics.clone(), after).await?
+            ask(service, Query::Last { topics: topics.clone(), after }).await?
         else {
             return Err(Error::unexpected());
         };
@@ -233,7 +236,8 @@ impl<S: Send + Sync> FromRequest<S> for ValueBody {
 
     async fn from_request(request: Request, _: &S) -> Result<ValueBody, Error> {
         input::check_uncompressed(request.headers())?;
-        let is_json = input::declares_json(request.headers());
+        let kind = input::declared_kind(request.headers());
+        let is_json = kind == Some(Kind::Json);
         let headers = request.headers().clone();
         let bytes = input::read_body(request).await.map_err(|error| match error.error {
             // The limit on values is lower than the limit on bodies, which this error reports.
@@ -241,6 +245,13 @@ impl<S: Send + Sync> FromRequest<S> for ValueBody {
             _ => error,
         })?;
         content_range::check_whole(&headers, bytes.len())?;
+        // An upload from a command that has failed must not erase the value.
+        if bytes.is_empty() && kind != Some(Kind::Text) {
+            return Err(Code::BadRequest.with(
+                "the request body is empty; to store an empty value, send it with \
+                 `Content-Type: text/plain`",
+            ));
+        }
         let text = kv::check_value(&bytes).map_err(invalid_input)?;
         if is_json {
             serde_json::from_str::<IgnoredAny>(text).map_err(|why| write::invalid_json(&why))?;

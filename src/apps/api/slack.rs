@@ -14,8 +14,7 @@ pub(super) fn render(text: &str, blocks: &[Value], attachments: &[Value]) -> Str
     join([main].into_iter().chain(attachments.iter().map(attachment)), "\n")
 }
 
-/// Returns the text, or else the attachments, or else the blocks, as one line with its markup. This
-/// is the line of release 0.3.0, by which retries find their copies, so it must never change.
+/// Returns the text, or else the attachments, or else the blocks, as one line with its markup.
 pub(super) fn flatten(text: &str, blocks: &[Value], attachments: &[Value]) -> Option<String> {
     let of_parts = |parts: &[Value]| {
         let texts: Vec<&str> = parts.iter().flat_map(texts).collect();

@@ -1,9 +1,8 @@
 //! Input that a route has no use for: a body where it takes none, and the `If-` headers of a write.
 //!
-//! Clients, proxies and libraries add such input by themselves, and release 0.3.0 ignored it. Its
-//! routes therefore refuse only input that asks for something that the call would not do. Newer
-//! routes have no such callers, and some of them delete, so they take [`NoBody`] and
-//! [`NoConditions`].
+//! Clients, proxies and libraries add such input by themselves. The routes of lines, locks and
+//! polls therefore refuse only input that asks for something that the call would not do. The routes
+//! of topics and keys can delete data, so they take [`NoBody`] and [`NoConditions`].
 
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};

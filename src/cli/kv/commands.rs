@@ -2,7 +2,6 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
-use rustix::fs::{FileType, fstat};
 use serde_json::json;
 
 use super::{CommonArgs, DelArgs, GetArgs, ListArgs, PutArgs, WatchArgs};
@@ -21,20 +20,9 @@ pub(super) fn put(PutArgs { key, value, condition, common }: &PutArgs) -> Result
     kv::check_key(key)?;
     let cluster = common.cluster.cluster()?;
     let bytes = match value {
-        Some(value) => value.as_encoded_bytes().to_vec(),
-        None => read_value().map_err(|error| {
-            Failure::new(Status::Usage, format!("cannot read standard input: {error}"))
-        })?,
+        Some(value) if value != "-" => value.as_encoded_bytes().to_vec(),
+        _ => read_value()?,
     };
-    // Both results are often mistakes, but scripts may rely on them.
-    if value.is_none() && bytes.is_empty() {
-        tracing::warn!("standard input is empty, so the value to store under {key:?} is empty");
-    } else if value.is_some() && bytes == b"-" && is_stdin_redirected() {
-        tracing::warn!(
-            "ignoring standard input and storing a dash under {key:?}; to store the input, omit \
-             the dash"
-        );
-    }
     let value = kv::check_value(&bytes)?;
     let condition = condition.if_last.unwrap_or(Condition::Always);
     with_client(&cluster, common, async |client| {
@@ -116,19 +104,22 @@ pub(super) fn with_client<T>(
 }
 
 /// Reads standard input, but stops just above the size limit, because the input may be endless.
-fn read_value() -> io::Result<Vec<u8>> {
+fn read_value() -> Result<Vec<u8>, Failure> {
+    let unreadable =
+        |error| Failure::new(Status::Usage, format!("cannot read standard input: {error}"));
     if io::stdin().is_terminal() {
-        writeln!(io::stderr(), "Reading the value from standard input; press Ctrl-D to finish.")?;
+        let hint = "Reading the value from standard input; press Ctrl-D to finish.";
+        writeln!(io::stderr(), "{hint}").map_err(|error| Failure::system(&error))?;
     }
     let mut value = Vec::new();
-    io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value)?;
+    io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value).map_err(unreadable)?;
+    // A command that has failed earlier in the pipeline must not erase the value.
+    if value.is_empty() {
+        let why = "standard input is empty, so nothing was stored; to store an empty value, pass '' \
+                   as VALUE";
+        return Err(Failure::new(Status::Usage, why));
+    }
     Ok(value)
-}
-
-/// Whether standard input is a pipe or a regular file. Reads nothing.
-fn is_stdin_redirected() -> bool {
-    let file_type = fstat(io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
-    matches!(file_type, Ok(FileType::Fifo | FileType::RegularFile))
 }
 
 fn report_write(

@@ -44,7 +44,7 @@ enum KvCommand {
     Get(GetArgs),
     #[command(about = "Delete a key, a topic with its whole history, or everything under a prefix")]
     Del(DelArgs),
-    #[command(about = "List keys and topics", alias = "ls")]
+    #[command(about = "List keys and topics")]
     List(ListArgs),
     #[command(about = "Print the current values, and then each change")]
     Watch(WatchArgs),
@@ -61,8 +61,8 @@ enum KvCommand {
 struct PutArgs {
     /// Key to write
     key: String,
-    /// UTF-8 text to store. If omitted, the value is read from standard input. If the value starts
-    /// with a dash, put -- before it
+    /// UTF-8 text to store. If this is - or omitted, the value is read from standard input, which
+    /// must not be empty. If the value starts with a dash, put -- before it
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
     #[command(flatten)]

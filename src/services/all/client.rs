@@ -6,7 +6,7 @@
 //! [`Event::decode`](super::Event::decode).
 
 use super::messages::{Holder, PAGE_ITEMS_MAX, PollId};
-use super::moderation::{Activity, Author, NameRow, Settings};
+use super::moderation::{Author, NameRow, Settings};
 use super::{Actor, Answer, Command, Line, Lines, Member, Name, Poll, Query, Refusal, Reply};
 use crate::client::{self, Client, ErrorKind, Options};
 use crate::cluster::Cluster;
@@ -144,15 +144,13 @@ impl RoomClient {
         }
     }
 
-    /// Returns all claimed and blocked names with their use, as far as the nodes know it.
+    /// Returns all claimed and blocked names with their use.
     pub(crate) async fn name_rows(&self) -> Result<Vec<NameRow>, Error> {
         let mut rows: Vec<NameRow> = Vec::new();
         loop {
             let after = rows.last().map(|row| row.name.folded.clone()).unwrap_or_default();
             let Answer::NameRows(page) = self.query(&Query::NameRows { after }).await? else {
-                let activity = Activity::default();
-                let row = |(name, holder)| NameRow { name, holder, claim: None, activity };
-                return Ok(self.names().await?.into_iter().map(row).collect());
+                return Err(Error::Unreadable);
             };
             let is_last = page.len() < PAGE_ITEMS_MAX;
             rows.extend(page);
@@ -162,7 +160,7 @@ impl RoomClient {
         }
     }
 
-    /// Returns a page of [`Query::HiddenAuthors`]. Nodes that know only version 1 have none.
+    /// Returns a page of [`Query::HiddenAuthors`].
     pub(crate) async fn hidden_authors(
         &self,
         from: Slot,
@@ -170,15 +168,15 @@ impl RoomClient {
     ) -> Result<Vec<(Author, Slot)>, Error> {
         match self.query(&Query::HiddenAuthors { from, after }).await? {
             Answer::HiddenAuthors(authors) => Ok(authors),
-            _ => Ok(Vec::new()),
+            _ => Err(Error::Unreadable),
         }
     }
 
-    /// Returns the moderator's settings. Nodes that know only version 1 have the defaults.
+    /// Returns the moderator's settings.
     pub(crate) async fn settings(&self) -> Result<Settings, Error> {
         match self.query(&Query::Settings).await? {
             Answer::Settings(settings) => Ok(settings),
-            _ => Ok(Settings::default()),
+            _ => Err(Error::Unreadable),
         }
     }
 

@@ -276,8 +276,7 @@ pub(crate) enum Query {
     Names { after: Bytes },
     /// Asks for up to [`PAGE_ITEMS_MAX`] hidden slots from this one on: [`Answer::Hidden`].
     Hidden { from: Slot },
-    /// Like `From`, but also asks for the events that hide lines: [`Answer::Events`]. A node of
-    /// release 0.3.0 answers [`Answer::Unreadable`].
+    /// Like `From`, but also asks for the events that hide lines: [`Answer::Events`].
     Events { from: Slot, limit: u32 },
     /// Like `Names`, with the use of each name: [`Answer::NameRows`].
     NameRows { after: Bytes },

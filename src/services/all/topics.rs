@@ -183,8 +183,8 @@ pub(crate) struct Selection(pub(crate) Vec<String>);
 /// A query about topics. Each one reads a bounded part of the archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Query {
-    /// The form of `Read` that release 0.4.0 has: [`Answer::Events`] or [`Answer::Gone`].
-    From { topics: Selection, from: Option<Slot>, limit: u32 },
+    /// Holds the number of a query that no longer exists: [`Answer::Unreadable`].
+    Retired,
     /// Asks for the slots of the last events below a slot, or of the newest: [`Answer::Slots`].
     Before { topics: Selection, before: Option<Slot>, limit: u32 },
     /// Begins or continues the search for the first line or event at or after a time:
@@ -228,12 +228,8 @@ pub(crate) enum Answer {
     /// The bytes are not a query, or version 2 is not active. Released nodes give this answer to
     /// the queries that they lack.
     Unreadable,
-    /// All selected events below `next`, ascending. More may follow if `next < end`.
-    Events {
-        events: Vec<(Slot, Event)>,
-        next: Slot,
-        end: Slot,
-    },
+    /// Holds the number of an answer that no longer exists.
+    Retired,
     /// Retention has cut changes that the query asks for. A reader can go on at `first`.
     Gone {
         first: Slot,
@@ -376,10 +372,6 @@ impl Change {
     pub(crate) fn decode(entry: &[u8]) -> Option<Change> {
         let event = Event::decode(entry).map(Change::Event);
         event.or_else(|| Deletion::decode(entry).map(Change::Deletion))
-    }
-
-    pub(crate) fn into_event(self) -> Option<Event> {
-        if let Change::Event(event) = self { Some(event) } else { None }
     }
 }
 

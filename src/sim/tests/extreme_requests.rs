@@ -78,7 +78,7 @@ fn queries() -> Vec<Bytes> {
     let selection = || Selection(vec!["a".to_owned()]);
     let search = Search { low: ONE, high: Slot(9), scanned: ONE };
     let topics = [
-        topics::Query::From { topics: selection(), from: Some(ONE), limit: 1 },
+        topics::Query::Read { topics: selection(), cursor: topics::Cursor::at(ONE), limit: 1 },
         topics::Query::Before { topics: selection(), before: Some(Slot(9)), limit: 1 },
         topics::Query::Since { time_ms: 1, search: Some(search) },
     ];

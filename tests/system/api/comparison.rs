@@ -1,7 +1,8 @@
-//! Sends the same requests to a released gateway and to this one, and compares the answers.
+//! Sends the same requests to a gateway of the previous release and to this one, and compares
+//! the answers.
 //!
 //! Each gateway has a cluster of its own, so that both see the same state. An answer may have new
-//! fields. What the newest release refuses must still be refused in the same way.
+//! fields. What the release refuses must still be refused in the same way.
 
 use std::fs;
 
@@ -41,8 +42,7 @@ const VARYING: [&str; 10] = [
     "message",
 ];
 
-/// The requests that all releases treat alike, if they serve them.
-const COMMON: &[Case] = &[
+const CASES: &[Case] = &[
     ("POST /v1/lines", "", b"a=1&b=50%25 + c\n"),
     ("POST /v1/lines?name=zo%C3%AB", "Content-Type: text/plain", b"\xef\xbb\xbfone\r\n\ttwo"),
     ("POST /v1/lines", JSON, br#"{"text":"gr\u00fcn\r\n"}"#),
@@ -104,10 +104,6 @@ const COMMON: &[Case] = &[
     ("GET /v1/topics", "", b""),
     ("DELETE /v1/topics/t", JSON, br#"{"before":3}"#),
     ("DELETE /v1/topics/t", "", b""),
-];
-
-/// The requests that release 0.3.0 served correctly, and that 0.4.0 refused or garbled.
-const BROKEN_IN_0_4: &[Case] = &[
     ("POST /hooks/writer-secret?channel=ops", JSON, ALERT),
     ("POST /hooks/writer-secret?a=1&a=2&flag&%ff=", JSON, ALERT),
     ("POST /hooks/writer-secret", "If-Match: \"4\"", ALERT),
@@ -116,7 +112,6 @@ const BROKEN_IN_0_4: &[Case] = &[
     ("POST /hooks/writer-secret", JSON_LATIN_1, r#"{"text":"Köln"}"#.as_bytes()),
     ("POST /v1/lines", LATIN_1, "Köln".as_bytes()),
     ("POST /v1/lines", LATIN_1, "”Á”".as_bytes()),
-    ("POST /v1/lines", LATIN_1, b"K\0\xf6\0l\0n\0"),
     ("POST /v1/lines", "Content-Type: text/plain; charset=utf8mb4", "Köln".as_bytes()),
     ("POST /v1/lines", "Content-Type: application/json; charset=utf-16le", ALERT),
     ("POST /v1/lines", "If-None-Match: *", b"new"),
@@ -137,10 +132,6 @@ const BROKEN_IN_0_4: &[Case] = &[
     ("POST /v1/polls", "If-None-Match: *", br#"{"question":"New?"}"#),
     ("GET /v1/polls/2", "", b"x"),
     ("POST /v1/polls/2/close", JSON, br#"{"id":2}"#),
-];
-
-/// The requests that release 0.3.0 served with a wrong result, or with one that 0.4.0 has replaced.
-const CHANGED_IN_0_4: &[Case] = &[
     ("PUT /v1/locks/y/holds/1", JSON, br#"{"ttl_ms":600000}"#),
     ("PUT /v1/locks/y/holds/1", "", b"wait_ms=5000"),
     ("PUT /v1/locks/z/holds/1?ttl_ms=300000&label=db1", "", b""),
@@ -162,31 +153,20 @@ const CHANGED_IN_0_4: &[Case] = &[
 ];
 
 pub(super) fn tests() -> Vec<Trial> {
-    let trial = |release: &'static Release| {
-        let name = format!("api::answers_are_those_of_release_{}", release.label());
-        test_if(&name, &[Need::Released(release)], move || compare(release))
-    };
-    released::since("0.3.0").iter().map(trial).collect()
+    let release = released::newest();
+    let name = format!("api::answers_are_those_of_release_{}", release.label());
+    vec![test_if(&name, &[Need::Released(release)], move || compare(release))]
 }
 
-/// Fails if a request that the release served is refused, gets another answer, or adds another
-/// line. Also fails if a request that the newest release refuses for good reason is served.
+/// Fails if a request gets a different answer than from the release, or adds a different line.
 async fn compare(release: &Release) -> Result<(), Failed> {
     let mut differences = Vec::new();
     for flags in ["", "--tokens=tokens"] {
         let mut old = Side::start(release.program, flags).await?;
         let mut new = Side::start(*PROGRAM, flags).await?;
-        let tables = [
-            (COMMON, true),
-            (BROKEN_IN_0_4, release.version != "0.4.0"),
-            (CHANGED_IN_0_4, release.version != "0.3.0"),
-        ];
-        for case in tables.iter().filter(|(_, applies)| *applies).flat_map(|(cases, _)| *cases) {
+        for case in CASES {
             let (was, is) = tokio::try_join!(old.outcome(case), new.outcome(case))?;
-            let is_refused = was["status"].as_u64() >= Some(400);
-            assert!(!is_refused || !BROKEN_IN_0_4.contains(case), "never served: {case:?}");
-            // A later release may have added what an earlier one refuses.
-            if (!is_refused || release == released::newest()) && !covers(&is, &was) {
+            if !covers(&is, &was) {
                 let (request, header, body) = case;
                 let body = body.escape_ascii();
                 differences
@@ -208,7 +188,7 @@ struct Side {
 impl Side {
     async fn start(program: &str, flags: &str) -> Result<Side, Failed> {
         let cluster = running("all", 1).await?;
-        cluster.expect_warnings(&["refused a webhook", "rejected a webhook"]);
+        cluster.expect_warnings(&["rejected a webhook"]);
         fs::write(cluster.path("tokens"), TOKENS)?;
         let gateway = ApiGateway::start_program(program, &cluster, flags, &[]).await?;
         Ok(Side { gateway, next: 0, _cluster: cluster })

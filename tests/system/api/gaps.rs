@@ -1,18 +1,15 @@
 //! Readers of topics under cuts and deletions: kept events, positions, and the example consumer.
 
 use std::fs;
-use std::path::Path;
 
-use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::http_client::{ApiGateway, Event, EventStream};
 use super::python::Installed;
+use super::running;
 use super::topics::post;
-use super::{formatted, running};
-use crate::support::released::release;
-use crate::support::{PROGRAM, Run, TestCluster, until};
+use crate::support::{Run, TestCluster, until};
 
 pub(super) fn cut(cluster: &TestCluster, before: u64) -> Result<(), Failed> {
     cluster.command(&format!("retention --before={before}")).run()?.success().map(drop)
@@ -173,36 +170,4 @@ pub(super) async fn quiet_readers() -> Result<(), Failed> {
     cut(&cluster, missed + 1)?;
     http.call(&format!("GET /v1/lines?from={}", position.id)).await?.ok();
     consume().run_async().await?.fails(1, "delete position").map(drop)
-}
-
-/// Fails if a node of release 0.4.0 drops a request to keep an event in silence, if it cannot be
-/// read, or if a gateway of that release misreads the topics of version 3.
-pub(super) async fn upgrade() -> Result<(), Failed> {
-    let program = release("0.4.0").program;
-    let mut cluster = formatted("all", 1)?;
-    cluster.set_program_of(NodeId(0), Path::new(program));
-    cluster.up().await?;
-    let mut old = ApiGateway::start_program(program, &cluster, "", &[]).await?;
-    let new = ApiGateway::start(&cluster, "").await?;
-    let is_added = async |target| Ok(new.http.send(&post(target), "1").await?.status == 200);
-    until("version 2", async || is_added("a").await).await?;
-    new.http.send(&post("a?keep=true"), "2").await?.fails("400 unsupported");
-    new.http.call("DELETE /v1/topics/a?if_last=none").await?.fails("400 unsupported");
-    new.http.call("GET /v1/topics/a/last").await?.fails("400 unsupported");
-    assert_eq!(new.http.key("k").call("DELETE /v1/topics/b").await?.status, 204);
-    assert_eq!(new.http.events("a").await?.len(), 1);
-
-    cluster.shut_down(NodeId(0)).await?;
-    cluster.set_program_of(NodeId(0), Path::new(*PROGRAM));
-    cluster.up().await?;
-    until("version 3", async || is_added("config?keep=true").await).await?;
-    // This gateway has made no request since the restart, and may still be reconnecting.
-    old.http = old.http.retrying();
-    assert_eq!(old.http.call("DELETE /v1/topics/a").await?.status, 204);
-    let page = new.http.retrying().call("GET /v1/topics/a/events?from=0").await?.ok();
-    assert_eq!(field(&page["deleted"], "topic"), json!(["a"]));
-    assert_eq!(old.http.events("*").await?.len(), 1);
-    cut(&cluster, old.http.publish("b", "3").await? + 1)?;
-    assert_eq!(old.http.events("*").await?[0]["topic"], "config");
-    Ok(())
 }

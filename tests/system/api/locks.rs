@@ -1,12 +1,11 @@
 //! Lock holds through the HTTP API in the recommended shape, and on a `lock` cluster without TLS.
 
 use indelible::cluster::Service;
-use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::http_client::{ApiGateway, Http};
-use super::{formatted, running};
+use super::running;
 use crate::support::exit::BUSY;
 use crate::support::{Run, TestCluster, only, options, until};
 
@@ -88,10 +87,8 @@ async fn holds(cluster: &TestCluster) -> Result<ApiGateway, Failed> {
 
 /// Fails if replicas with one name look alike, if a label hides the caller's name, or if a stream
 /// misses a change of the holder or repeats a state.
-pub(super) async fn watch(node_program: &str) -> Result<(), Failed> {
-    let mut cluster = formatted("all", 1)?;
-    cluster.set_program_of(NodeId(0), node_program.as_ref());
-    cluster.up().await?;
+pub(super) async fn watch() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     let mut stream = http.stream("/v1/locks/lead").await?;

@@ -22,7 +22,6 @@ mod partitions;
 mod positions;
 mod python;
 mod released;
-mod retries;
 mod rights;
 mod streams;
 mod topic_rates;
@@ -41,9 +40,8 @@ use serde_json::{Value, json};
 
 use self::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, MISSING, USAGE};
-use crate::support::need::Need::{Browser, Program, Released, Root};
-use crate::support::released::release;
-use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
+use crate::support::need::Need::{Browser, Program, Root};
+use crate::support::{Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
@@ -56,19 +54,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::a_token_hides_its_lines_and_closes_its_polls", rights::own_lines_and_polls),
         test("api::positions_of_another_log_are_refused", positions::another_log),
         test("api::positions_survive_replacing_all_stores", positions::replaced_stores),
-        test_if(
-            "api::positions_outlast_an_upgrade",
-            &[Released(release("0.4.0"))],
-            positions::upgrade,
-        ),
         test("api::a_gateway_serves_only_the_expected_cluster", positions::expected_id),
         test("api::reads_of_truncated_history_return_gone", positions::cut_history),
-        test("api::lock_stream_reports_each_change_of_holder", || locks::watch(*PROGRAM)),
-        test_if(
-            "api::lock_watch_polls_nodes_of_older_releases",
-            &[Released(release("0.6.0"))],
-            || locks::watch(release("0.6.0").program),
-        ),
+        test("api::lock_stream_reports_each_change_of_holder", locks::watch),
         test("api::slow_streams_miss_nothing_and_delay_nobody", slow_streams),
         test("api::chat_and_poll_clusters_serve_their_routes", single_services),
         test("api::without_a_majority_calls_fail_and_streams_wait", no_majority),
@@ -91,11 +79,6 @@ pub(crate) fn tests() -> Vec<Trial> {
             "api::topics::readers_of_quiet_topics_survive_truncation",
             &[Program(clients::PYTHON)],
             gaps::quiet_readers,
-        ),
-        test_if(
-            "api::topics::new_writes_wait_for_the_upgrade",
-            &[Released(release("0.4.0"))],
-            gaps::upgrade,
         ),
         test("api::topics::conditions_hold_under_faults", conditions::run),
         test_if("api::topics::the_manual_runs", &[Program(clients::PYTHON)], topics::manual),
@@ -145,7 +128,6 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(python::tests());
     tests.extend(released::tests());
     tests.extend(comparison::tests());
-    tests.extend(retries::tests());
     tests.extend(streams::tests());
     tests.extend(connections::tests());
     tests.extend(isolation::tests());
@@ -252,7 +234,7 @@ async fn bad_calls() -> Result<(), Failed> {
         // PUT comes first, because it creates the key that GET reads.
         for method in ["put", "get", "post", "delete", "patch"] {
             let request = format!("{} {}", method.to_uppercase(), path.replace(['{', '}'], ""));
-            let answer = http.call(&request).await?;
+            let answer = http.with("Content-Type: text/plain").call(&request).await?;
             if item[method].is_null() {
                 answer.fails("405 method_not_allowed");
                 assert!(answer.head.contains("\nallow: "), "{answer:?}");

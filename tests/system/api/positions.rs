@@ -1,14 +1,13 @@
 //! Positions, and the gateways that give them, when the stores or the whole cluster change.
 
 use std::fs;
-use std::path::Path;
 
 use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 
 use super::http_client::ApiGateway;
-use super::{formatted, running, texts};
-use crate::support::{PROGRAM, Run, released, replace_file, until};
+use super::{running, texts};
+use crate::support::{Run, replace_file, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -107,33 +106,6 @@ pub(super) async fn replaced_stores() -> Result<(), Failed> {
     let second = ApiGateway::start(&cluster, "").await?;
     for gateway in [first, second] {
         assert_eq!(gateway.http.retrying().call(&position).await?.ok()["lines"][0]["text"], "two");
-    }
-    Ok(())
-}
-
-/// Fails if a gateway refuses nodes without an id, or its own cluster once that has one, or if a
-/// gateway of either release refuses a position from the other.
-pub(super) async fn upgrade() -> Result<(), Failed> {
-    let release = released::release("0.4.0").program;
-    let mut cluster = formatted("chat", 1)?;
-    cluster.set_program_of(NodeId(0), Path::new(release));
-    cluster.up().await?;
-    let old = ApiGateway::start_program(release, &cluster, "", &[]).await?;
-    let running = ApiGateway::start(&cluster, "").await?;
-    let released_position = position_after(&old, "one").await?;
-    assert_eq!(running.http.call(&released_position).await?.ok()["more"], false);
-
-    cluster.shut_down(NodeId(0)).await?;
-    cluster.set_program_of(NodeId(0), Path::new(*PROGRAM));
-    cluster.up().await?;
-    cluster.wait_for_id().await?;
-    let new = ApiGateway::start(&cluster, "").await?;
-    let new_position = position_after(&new, "two").await?;
-    cluster.send("three\n")?;
-    for gateway in [old, running, new] {
-        let http = gateway.http.retrying();
-        assert_eq!(http.call(&released_position).await?.ok()["lines"][0]["text"], "two");
-        assert_eq!(http.call(&new_position).await?.ok()["lines"][0]["text"], "three");
     }
     Ok(())
 }

@@ -55,8 +55,8 @@ pub(super) async fn reads() -> Result<(), Failed> {
     assert!(http.call("GET /v1/topics/exact/events").await?.body.contains(EXACT));
     let sent = [
         ("app.a", "", "{\n\"n\": 1}\n", json!({ "n": 1 })),
-        ("app.b", "Content-Type: text/plain", "2\r\n", json!("2")),
-        ("jobs%2Fa", "", "[INFO] \"three\"", json!("[INFO] \"three\"")),
+        ("app.b", "Content-Type: text/plain", "2\r3\r\n\n", json!("2\r3\r\n\n")),
+        ("jobs%2Fa", "", "[INFO] \"three\"\r\n", json!("[INFO] \"three\"")),
         ("app.a", JSON, "null", json!(null)),
     ];
     let mut events = Vec::new();
@@ -77,7 +77,7 @@ pub(super) async fn reads() -> Result<(), Failed> {
     assert_eq!(http.events("jobs%2Fa,app.*").await?, all);
     assert_eq!(json!([all[2]["topic"], all[2]["sender"]]), json!(["jobs/a", "api"]));
     let since = format!("since_ms={}", all[1]["time_ms"]);
-    assert_eq!(http.data("app.*", "last=2").await?, json!(["2", null]));
+    assert_eq!(http.data("app.*", "last=2").await?, json!(["2\r3\r\n\n", null]));
     assert_eq!(http.data("app.*", "last=9&limit=1").await?, json!([{ "n": 1 }]));
     assert_eq!(http.data("app.*", &since).await?, json!(["2", null]));
     assert_eq!(http.data("app.*,none", "since_ms=99999999999999").await?, json!([]));

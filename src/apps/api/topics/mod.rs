@@ -29,7 +29,7 @@ fn kind_of(query: &Query) -> QueryKind {
         Query::Last { topics, .. } if is_one(&topics.0) => QueryKind::Item,
         Query::Last { .. } | Query::List { .. } => QueryKind::List,
         Query::Read { cursor, .. } => QueryKind::Forward(cursor.from.unwrap_or_default()),
-        Query::From { .. } | Query::Before { .. } | Query::Since { .. } => QueryKind::History,
+        Query::Retired | Query::Before { .. } | Query::Since { .. } => QueryKind::History,
     }
 }
 
@@ -108,7 +108,6 @@ mod tests {
             (last("a*"), QueryKind::List),
             (Query::List { topics: topics("*"), after: String::new() }, QueryKind::List),
             (Query::Read { topics: topics("a"), cursor, limit: 1 }, QueryKind::Forward(Slot(0))),
-            (Query::From { topics: topics("a"), from: None, limit: 1 }, QueryKind::History),
             (Query::Before { topics: topics("a"), before: None, limit: 1 }, QueryKind::History),
             (Query::Since { time_ms: 0, search: None }, QueryKind::History),
         ];

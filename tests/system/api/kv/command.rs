@@ -23,7 +23,7 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("api::kv::command_checks_conditions", conditions),
         test("api::kv::command_escapes_values_on_a_terminal", terminal),
-        test("api::kv::put_warns_about_empty_or_ignored_input", put_warnings),
+        test("api::kv::put_reads_standard_input_and_refuses_it_if_empty", put_input),
         test("api::kv::watch_exits_with_its_reader", watch_without_reader),
         test("api::kv::command_errors_name_their_cause", errors),
         test("api::kv::command_reports_the_total_size_limit", total_size),
@@ -64,29 +64,26 @@ async fn terminal() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a likely mistake is silent or changes the stored value, if a deliberate value causes a
-/// warning, or if `put` consumes input that belongs to the calling script.
-async fn put_warnings() -> Result<(), Failed> {
+/// Fails if a failed pipeline erases a value, if a dash replaces the piped value, or if `put`
+/// consumes input that belongs to the calling script.
+async fn put_input() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    let put = |value: &[&str], input: Stdio| -> Result<(String, String), Failed> {
-        let warning = kv(&cluster, "put a").args(value).stdin(input).run()?.prints(0, "")?.err;
-        Ok((kv(&cluster, "get a").run()?.success()?, warning))
-    };
+    let stored = || kv(&cluster, "get a").run()?.success();
+    for (line, input) in [("put a", "piped"), ("put a -", "-"), ("put a -", "kept\n")] {
+        kv(&cluster, line).run_with(input)?.success()?;
+        assert_eq!(stored()?, input);
+    }
+    for line in ["put a", "put a -"] {
+        kv(&cluster, line).run_with("")?.fails(USAGE, "standard input is empty")?;
+        assert_eq!(stored()?, "kept\n");
+    }
+
     let (pipe, mut writer) = io::pipe()?;
     writer.write_all(b"unread")?;
     drop(writer);
-
-    for input in [pipe.try_clone()?.into(), File::open(cluster.cluster_file())?.into()] {
-        let (stored, warning) = put(&["-"], input)?;
-        assert!(stored == "-" && warning.contains("ignoring standard input"), "{stored} {warning}");
-    }
-    for (value, input) in [("-", Stdio::null()), ("", pipe.try_clone()?.into())] {
-        assert_eq!(put(&[value], input)?, (value.to_owned(), String::new()));
-    }
-    assert_eq!(put(&[], pipe.try_clone()?.into())?, ("unread".to_owned(), String::new()));
-
-    let (stored, warning) = put(&[], pipe.into())?;
-    assert!(stored.is_empty() && warning.contains("standard input is empty"), "{stored} {warning}");
+    kv(&cluster, "put a").arg("").stdin(pipe.try_clone()?).run()?.success()?;
+    assert_eq!(stored()?, "");
+    assert_eq!(io::read_to_string(pipe)?, "unread");
     Ok(())
 }
 

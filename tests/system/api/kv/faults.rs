@@ -17,17 +17,19 @@ use crate::api::running;
 use crate::support::exit::CONFIG;
 use crate::support::need::Need::Released;
 use crate::support::processes::Process;
-use crate::support::released::release;
+use crate::support::released;
 use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, scale, test, test_if, until};
 
 pub(super) fn tests() -> Vec<Trial> {
-    let old = release("0.8.0");
+    let old = released::newest();
     vec![
         test("api::kv::counter_stays_exact_while_leaders_are_killed", counter),
         test("api::kv::watch_survives_truncation", || truncation(*PROGRAM)),
-        test_if("api::kv::watch_works_with_0_8_nodes", &[Released(old)], || {
-            truncation(old.program)
-        }),
+        test_if(
+            "api::kv::watch_works_with_nodes_of_the_previous_release",
+            &[Released(old)],
+            || truncation(old.program),
+        ),
         test("api::kv::list_and_watch_read_all_pages", many_keys),
     ]
 }

@@ -22,17 +22,19 @@ use crate::api::python::Installed;
 use crate::api::{formatted, running};
 use crate::support::exit::USAGE;
 use crate::support::need::Need::{Program, Released};
-use crate::support::released::release;
+use crate::support::released;
 use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, test, test_if};
 
 pub(super) fn tests() -> Vec<Trial> {
-    let old = release("0.9.0");
+    let old = released::newest();
     let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old)]);
     vec![
         test_if("api::kv::large_prefix_survives_leader_kills", &python, || large_prefix(*PROGRAM)),
-        test_if("api::kv::large_prefix_works_with_0_9_nodes", &with_old, || {
-            large_prefix(old.program)
-        }),
+        test_if(
+            "api::kv::large_prefix_works_with_nodes_of_the_previous_release",
+            &with_old,
+            || large_prefix(old.program),
+        ),
         test("api::kv::prefix_reads_have_the_documented_formats", formats),
         test("api::kv::prefix_deletion_asks_and_skips_changed_keys", confirmation),
         test("api::kv::prefix_deletion_needs_the_flag_and_a_prefix", safeguards),

@@ -64,16 +64,19 @@ async fn invalid_requests() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
+    let text = http.with("Content-Type: text/plain");
     let long_key = "k".repeat(129);
     for key in ["", "/a", "a/", "a//b", ".", "a/../b", "%2E%2E", "a*", "a,b", "%ff", &long_key] {
         for method in ["PUT", "GET", "DELETE"] {
-            let response = http.call(&format!("{method} /v1/kv/{key}")).await?;
+            let response = text.call(&format!("{method} /v1/kv/{key}")).await?;
             assert_eq!(response.error(), BAD, "{method} {key}");
         }
     }
     let deep_json = "[".repeat(101) + &"]".repeat(101);
     let huge = vec![b'x'; 2 << 20];
-    let cases: [(&str, &[u8], &str, &str); 7] = [
+    let cases: [(&str, &[u8], &str, &str); 9] = [
+        ("Content-Type: application/x-www-form-urlencoded", b"", BAD, "text/plain"),
+        ("Accept: */*", b"", BAD, "is empty"),
         ("Content-Type: text/plain; charset=latin1", b"caf\xe9", BAD, "base64"),
         ("Content-Type: text/plain", &huge[..=190 << 10], "413 too_long", "190 KiB"),
         ("Content-Type: text/plain", &huge, "413 too_long", "190 KiB"),
@@ -86,11 +89,11 @@ async fn invalid_requests() -> Result<(), Failed> {
         let message = http.with(header).send("PUT /v1/kv/a", body).await?.fails(error);
         assert!(message.contains(cause), "{header}: {message}");
     }
-    assert!(http.call("PUT /v1/kv//app/host").await?.fails(BAD).contains("leading slash"));
-    http.call("PUT /v1/kv/a?cas=0").await?.fails(BAD);
+    assert!(http.send("PUT /v1/kv//app/host", "1").await?.fails(BAD).contains("leading slash"));
+    http.send("PUT /v1/kv/a?cas=0", "1").await?.fails(BAD);
     assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], json!([]));
 
-    http.call("PUT /v1/kv/.a/...").await?.expect(204)?;
+    http.send("PUT /v1/kv/.a/...", "1").await?.expect(204)?;
     http.publish("a%2F%2F..", "1").await.map(drop)
 }
 
@@ -102,7 +105,10 @@ async fn uploads() -> Result<(), Failed> {
     let file = cluster.path("upload");
     for (content, source) in [("", "upload"), ("piped", "-"), ("0123456789", "upload")] {
         fs::write(&file, content)?;
-        let line = format!("-fsS -C - -T {source} http://{}/v1/kv/a", http.address);
+        let line = format!(
+            "-fsS -H Content-Type:text/plain -C - -T {source} http://{}/v1/kv/a",
+            http.address
+        );
         let mut curl = command("curl", &line);
         curl.current_dir(cluster.folder()).env("no_proxy", "*").run_with(content)?.success()?;
         assert_eq!(http.call("GET /v1/kv/a").await?.expect(200)?, content);
@@ -136,7 +142,7 @@ async fn full_store() -> Result<(), Failed> {
 async fn conditions() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
-    let http = &gateway.http;
+    let http = &gateway.http.with("Content-Type: text/plain");
     let create = async || slot_of(http.key("k").send("PUT /v1/kv/a?if_last=none", "1").await?);
     let slot = create().await?;
     assert_eq!(create().await?, slot);
@@ -166,7 +172,7 @@ async fn permissions() -> Result<(), Failed> {
         ("unknown", [401, 401, 401]),
         ("app", [204, 200, 204]),
     ] {
-        let http = gateway.http.bearer(secret);
+        let http = gateway.http.bearer(secret).with("Content-Type: text/plain");
         for (method, status) in ["PUT", "GET", "DELETE"].into_iter().zip(statuses) {
             let response = http.call(&format!("{method} /v1/kv/app/a")).await?;
             assert_eq!(response.status, status, "{method} as {secret}");

@@ -15,7 +15,7 @@ use crate::api::gaps::cut;
 use crate::api::http_client::ApiGateway;
 use crate::api::python::Installed;
 use crate::support::need::Need::{Program, Released};
-use crate::support::released::release;
+use crate::support::released;
 use crate::support::{PROGRAM, Run, TestCluster, test_if};
 
 const VALUES: [&str; 10] = [
@@ -57,13 +57,13 @@ struct Clients<'c> {
 }
 
 pub(super) fn tests() -> Vec<Trial> {
-    let old = release("0.8.0");
+    let old = released::newest();
     vec![
         test_if("api::kv::values_are_identical_in_all_interfaces", &[Program(PYTHON)], || {
             round_trips(*PROGRAM)
         }),
         test_if(
-            "api::kv::all_interfaces_work_with_0_8_nodes",
+            "api::kv::all_interfaces_work_with_nodes_of_the_previous_release",
             &[Program(PYTHON), Released(old)],
             || round_trips(old.program),
         ),
@@ -124,13 +124,19 @@ impl Clients<'_> {
         match interface {
             Interface::Command => {
                 for (key, value) in pairs {
-                    kv(self.cluster, "put").arg(key).run_with(value)?.success()?;
+                    let argument = if value.is_empty() { "" } else { "-" };
+                    kv(self.cluster, "put").args([key, argument]).run_with(value)?.success()?;
                 }
             }
             Interface::Http => {
-                let http =
-                    self.gateway.http.with("Content-Type: application/x-www-form-urlencoded");
                 for (key, value) in pairs {
+                    // The second type is the default of curl.
+                    let declared = if value.is_empty() {
+                        "text/plain"
+                    } else {
+                        "application/x-www-form-urlencoded"
+                    };
+                    let http = self.gateway.http.with(&format!("Content-Type: {declared}"));
                     http.send(&format!("PUT /v1/kv/{key}"), value).await?.expect(204)?;
                 }
             }

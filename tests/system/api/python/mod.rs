@@ -13,13 +13,13 @@ use super::clients::PYTHON;
 use super::http_client::ApiGateway;
 use super::running;
 use crate::support::need::Need::{Program, Released};
-use crate::support::released::release;
+use crate::support::released;
 use crate::support::{PROGRAM, Run, TestCluster, block_on, command, scale, test_if};
 
 const MANUAL: &str = include_str!("../../../../docs/python.md");
 
 pub(super) fn tests() -> Vec<Trial> {
-    let old = release("0.5.0");
+    let old = released::newest();
     let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old)]);
     let mut tests = vec![
         test_if("api::python::client_methods_work_as_documented", &python, || {
@@ -33,11 +33,10 @@ pub(super) fn tests() -> Vec<Trial> {
         test_if("api::python::the_pytest_fixture_works", &python, || {
             checks("fixture.py", *PROGRAM)
         }),
-        test_if("api::python::calls_work_at_0_5", &with_old, || checks("calls.py", old.program)),
-        test_if("api::python::the_programs_outlast_faults", &python, || programs::faults(*PROGRAM)),
-        test_if("api::python::the_programs_outlast_faults_of_0_5", &with_old, || {
-            programs::faults(old.program)
+        test_if("api::python::calls_work_with_the_previous_gateway", &with_old, || {
+            checks("calls.py", old.program)
         }),
+        test_if("api::python::the_programs_outlast_faults", &python, || programs::faults(*PROGRAM)),
         test_if("api::python::watchers_and_workers_outlast_a_restore", &python, programs::restore),
     ];
     if Path::new(PYTHON).exists() {

@@ -3,8 +3,8 @@
 use super::*;
 use crate::services::all::deadline::{self, TimedReply};
 use crate::services::all::topics::{
-    self, Append, Data, Once, PRODUCER_TTL_MS, PRODUCERS_MAX, ProducerId, Refusal as Refused,
-    Selection, TOPICS_MAX,
+    self, Append, Cursor, Data, Once, PRODUCER_TTL_MS, PRODUCERS_MAX, ProducerId,
+    Refusal as Refused, Selection, TOPICS_MAX,
 };
 use crate::services::lock::{Ask, Mode};
 use crate::wire::codec;
@@ -79,17 +79,23 @@ impl AllHarness {
     }
 
     /// Reads all events. Returns their slots and the number of queries, or the first kept slot.
-    fn events(&self, names: &str, mut from: Option<Slot>) -> Result<(Vec<Slot>, usize), Slot> {
+    fn events(&self, names: &str, from: Option<Slot>) -> Result<(Vec<Slot>, usize), Slot> {
+        let mut cursor = from.map_or(Cursor::new_reader(None), Cursor::at);
         let mut slots = Vec::new();
         for queries in 1.. {
-            let query = topics::Query::From { topics: selection(names), from, limit: 5 };
-            match self.ask_topics(&query) {
-                topics::Answer::Events { events, next, end } => {
-                    slots.extend(events.into_iter().map(|(slot, _)| slot));
+            match self.ask_topics(&topics::Query::Read {
+                topics: selection(names),
+                cursor,
+                limit: 5,
+            }) {
+                topics::Answer::Page(topics::Page { changes, next, end, .. }) => {
+                    let events =
+                        changes.iter().filter(|(_, it)| matches!(it, topics::Change::Event(_)));
+                    slots.extend(events.map(|(slot, _)| *slot));
                     if next >= end {
                         return Ok((slots, queries));
                     }
-                    from = Some(next);
+                    cursor = Cursor::at(next);
                 }
                 topics::Answer::Gone { first } => return Err(first),
                 other => panic!("{other:?}"),
