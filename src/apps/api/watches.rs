@@ -1,7 +1,7 @@
 //! Follows the answer to a query about locks, once for all streams that watch it.
 //!
-//! Each answer is from a linearizable read. A node says when the next read is due. If it has no room
-//! for another watch, the gateway polls.
+//! Each answer is from a linearizable read. A node says when the next read is due. If it has no
+//! room for another watch, the gateway polls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -10,7 +10,7 @@ pub(crate) struct ConfirmArgs {
     /// Do not ask for confirmation. Without a terminal, a step that needs confirmation fails with
     /// status 64 unless you pass this flag
     #[arg(long, short = 'y', env = "INDELIBLE_YES")]
-    pub(crate) yes: bool,
+    yes: bool,
 }
 
 impl ConfirmArgs {

@@ -115,8 +115,8 @@ fn read_value() -> Result<Vec<u8>, Failure> {
     io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value).map_err(unreadable)?;
     // A command that has failed earlier in the pipeline must not erase the value.
     if value.is_empty() {
-        let why = "standard input is empty, so nothing was stored; to store an empty value, pass '' \
-                   as VALUE";
+        let why = "standard input is empty, so nothing was stored; to store an empty value, pass \
+                   '' as VALUE";
         return Err(Failure::new(Status::Usage, why));
     }
     Ok(value)

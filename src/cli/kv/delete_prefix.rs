@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::DelArgs;
 use super::commands::{with_client, write_failure};
-use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
 use crate::paxos::Slot;
@@ -26,7 +25,7 @@ struct Counts {
     skipped: usize,
 }
 
-pub(super) fn run(DelArgs { key: prefix, yes, common, .. }: &DelArgs) -> Result<(), Failure> {
+pub(super) fn run(DelArgs { key: prefix, confirm, common, .. }: &DelArgs) -> Result<(), Failure> {
     // An unset shell variable must not delete everything.
     if prefix.is_empty() {
         let why = "the prefix is empty, so it would match every key and topic; nothing was deleted";
@@ -44,7 +43,7 @@ pub(super) fn run(DelArgs { key: prefix, yes, common, .. }: &DelArgs) -> Result<
     } else {
         write_line(&preview)?;
     }
-    ConfirmArgs { yes: *yes }.ask(WARNING)?;
+    confirm.ask(WARNING)?;
 
     let mut counts = Counts::default();
     let outcome = with_client(&cluster, common, async |client| {

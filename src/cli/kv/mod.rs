@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use clap::builder::ArgPredicate;
 use clap::{Arg, Subcommand};
 
+use super::common::confirm::ConfirmArgs;
 use super::common::exit::Failure;
 use super::common::remote::RemoteArgs;
 use crate::paxos::Slot;
@@ -98,10 +99,10 @@ struct GetArgs {
 /// Deleting a key that does not exist succeeds.
 ///
 /// With --prefix, `del` lists the keys and event topics that start with KEY. Note that `app` also
-/// matches `apple`. It shows the count and the first ten names, and asks for confirmation if it
-/// runs on a terminal without redirection. It then deletes them one by one, and skips any that have
-/// changed since they were listed. It prints how many it deleted and skipped. If the command is
-/// interrupted, run it again.
+/// matches `apple`. It shows the count and the first ten names, and asks for confirmation; a script
+/// must pass --yes. It then deletes them one by one, and skips any that have changed since they
+/// were listed. It prints how many it deleted and skipped. If the command is interrupted, run it
+/// again.
 ///
 /// Exit status: 1 if the --if-last condition is false, if a changed key was skipped, or if you
 /// declined; 69 if the cluster did not respond, in which case the key may or may not have been
@@ -114,9 +115,8 @@ struct DelArgs {
     /// Delete every key that starts with KEY, and every such event topic with its whole history
     #[arg(long, conflicts_with = "if_last")]
     prefix: bool,
-    /// With --prefix, do not ask for confirmation
-    #[arg(long, short = 'y', env = "INDELIBLE_YES")]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     condition: ConditionArgs,
     #[command(flatten)]

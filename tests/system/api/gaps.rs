@@ -12,7 +12,7 @@ use super::topics::post;
 use crate::support::{Run, TestCluster, until};
 
 pub(super) fn cut(cluster: &TestCluster, before: u64) -> Result<(), Failed> {
-    cluster.command(&format!("retention --before={before}")).run()?.success().map(drop)
+    cluster.command(&format!("retention --yes --before={before}")).run()?.success().map(drop)
 }
 
 fn field(items: &Value, name: &str) -> Value {

@@ -40,7 +40,7 @@ async fn holds(cluster: &TestCluster) -> Result<ApiGateway, Failed> {
     other.call("POST /v1/locks/a,b/holds/1?name=bob").await?.fails("410 hold_over");
     other.call("POST /v1/locks/free/holds/1").await?.fails("410 hold_over");
 
-    run("lock --nowait a")?.fails(BUSY, "ann")?;
+    run("lock --nowait --ttl 10s a")?.fails(BUSY, "ann")?;
     assert_eq!(
         one.call("PUT /v1/locks/free,a/holds/2").await?.fails("409 busy"),
         "lock a is held by ann"

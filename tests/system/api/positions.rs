@@ -117,7 +117,7 @@ pub(super) async fn cut_history() -> Result<(), Failed> {
         cluster.send("one\ntwo\n")?;
         let gateway = ApiGateway::start(&cluster, "").await?;
         let first = gateway.http.call("GET /v1/lines").await?.ok()["lines"][1]["slot"].clone();
-        cluster.command(&format!("retention --before={first}")).run()?.success()?;
+        cluster.command(&format!("retention --yes --before={first}")).run()?.success()?;
         let gone = gateway.http.call("GET /v1/lines?from=0").await?;
         gone.fails("410 gone");
         assert_eq!(gone.json()["first"], first);

@@ -79,7 +79,7 @@ pub(super) async fn reads() -> Result<(), Failed> {
     let since = format!("since_ms={}", all[1]["time_ms"]);
     assert_eq!(http.data("app.*", "last=2").await?, json!(["2\r3\r\n\n", null]));
     assert_eq!(http.data("app.*", "last=9&limit=1").await?, json!([{ "n": 1 }]));
-    assert_eq!(http.data("app.*", &since).await?, json!(["2", null]));
+    assert_eq!(http.data("app.*", &since).await?, json!(["2\r3\r\n\n", null]));
     assert_eq!(http.data("app.*,none", "since_ms=99999999999999").await?, json!([]));
     for query in ["last=3", &since] {
         let page = http.call(&format!("GET /v1/lines?{query}")).await?.ok();
@@ -97,7 +97,7 @@ pub(super) async fn reads() -> Result<(), Failed> {
     let topics =
         json!({ "topics": [{ "name": "app.b", "last_slot": all[1]["slot"] }], "next": null });
     assert_eq!(http.call("GET /v1/topics?prefix=app.").await?.ok(), topics);
-    assert_eq!(http.data("app.*", "").await?, json!(["2"]));
+    assert_eq!(http.data("app.*", "").await?, json!(["2\r3\r\n\n"]));
     Ok(())
 }
 
@@ -154,7 +154,7 @@ pub(super) async fn refusals() -> Result<(), Failed> {
     http.publish("a?producer=p&seq=1&name=other", "3").await?;
     assert_eq!(http.data("*", "").await?, json!([1, 2, 3]));
 
-    cluster.command(&format!("retention --before={second}")).run()?.success()?;
+    cluster.command(&format!("retention --yes --before={second}")).run()?.success()?;
     let answer = http.call(&format!("GET /v1/topics/a/events?from={first}")).await?;
     assert_eq!((answer.status, &answer.json()["first"]), (410, &json!(second)));
     assert_eq!(http.call("GET /v1/topics/a/events?since_ms=1").await?.status, 410);

@@ -107,7 +107,8 @@ async fn delete_during_failover(cluster: &mut TestCluster) -> Result<(), Failed>
     let leader = cluster.wait_for_leader().await?;
     let mut watch = open_client(cluster)?.watch("app/").await?;
     let output = cluster.path("deleted");
-    let mut deletion = kv(cluster, "del --prefix app/").stdout(File::create(&output)?).start()?;
+    let mut deletion =
+        kv(cluster, "del --prefix app/ --yes").stdout(File::create(&output)?).start()?;
     let mut deleted = 0;
     while deleted < 3000 {
         if let Change::Delete(_) = timeout(TIMEOUT, watch.recv()).await?? {
@@ -182,7 +183,9 @@ async fn confirmation() -> Result<(), Failed> {
 
     let mut declined = ask()?;
     declined.send_line("")?;
-    expect_exit(declined, 1, "nothing was deleted")?;
+    expect_exit(declined, 1, "nothing was changed")?;
+    let unasked = kv(&cluster, "del --prefix app/").run()?.fails(USAGE, "pass --yes")?;
+    unasked.prints(USAGE, "  app/same\n")?;
     assert_eq!(list()?.lines().count(), 4);
 
     let mut confirmed = ask()?;
@@ -197,7 +200,7 @@ async fn confirmation() -> Result<(), Failed> {
 
     expect_exit(on_terminal(&cluster, "del --prefix app/c --yes")?, 0, "deleted 1, skipped 0")?;
     for deleted in [1, 0] {
-        let output = kv(&cluster, "del --prefix app/ --json").run()?.prints(0, "")?;
+        let output = kv(&cluster, "del --prefix app/ --json --yes").run()?.prints(0, "")?;
         assert_eq!(output.json(), json!({ "deleted": deleted, "skipped": 0 }));
     }
     Ok(())
