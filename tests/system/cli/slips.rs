@@ -76,13 +76,17 @@ async fn cluster_folder() -> Result<(), Failed> {
         ("node -f team --id 1 --store team/node-1.log", MISSING, "Did you mean team/node-1?"),
         ("node -f team --id 1 --store tema/node-1", MISSING, "Did you mean team/node-1?"),
         ("node -f team --id 3 --store team/node-3", MISSING, "IDs are 0 to 2"),
-        ("format -f team --id 1 --store team", EXISTS, "team/node-1: a store already exists"),
         ("local team/cluster.toml", USAGE, "is a file"),
         ("local team/node-0", USAGE, "is a single member's store"),
     ] {
         is_led_on(folder, line, status, words)?;
     }
-    fs::write(folder.join("team/cluster.toml"), "no cluster file")?;
+    // `format` rejects the ID that `local` has pinned before it looks at the store.
+    let file = folder.join("team/cluster.toml");
+    fs::write(&file, fs::read_to_string(&file)?.replace("cluster_id", "# cluster_id"))?;
+    let format = "format -f team --id 1 --store team";
+    is_led_on(folder, format, EXISTS, "team/node-1: a store already exists")?;
+    fs::write(&file, "no cluster file")?;
     assert!(run(folder, "audit team")?.err.contains("team/cluster.toml: line 1"));
     Ok(())
 }
