@@ -35,6 +35,7 @@ use crate::client::{self, ErrorKind, MultiplexedSession};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::TTL_DEFAULT;
 use crate::services::lock::client::confirm::{Confirmed, confirm};
+use crate::services::lock::markers::is_marker;
 use crate::services::lock::messages::{NAME_BYTES_MAX, NAMES_MAX};
 use crate::services::lock::{self, Answer, Ask, By, Mode, Question, Said, ServiceMessage, names};
 
@@ -290,7 +291,9 @@ async fn list_page(
     reservation: Reservation,
 ) -> Result<Response, Error> {
     let answer = decode(&service.query_bytes(query, QueryKind::List).await?)?;
-    let Answer::List { locks, next } = answer else { return Err(Error::unexpected()) };
+    let Answer::List { mut locks, next } = answer else { return Err(Error::unexpected()) };
+    // A node lists markers if the prefix selects them, but they are not locks of any user.
+    locks.retain(|(name, ..)| !is_marker(name));
     let locks = locks.into_iter().map(|(name, hold, waiting)| Lock {
         name: lossy(&name),
         holder: Some(hold.into()),
