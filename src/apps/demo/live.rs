@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::trace_reader::TraceReader;
 use super::{Error, Options, harness, proof};
-use crate::apps::master::{counted, termination_signal};
+use crate::apps::master::termination_signal;
 use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::replay::trace_file::Event;
 use crate::apps::web::button_key::ButtonKey;
@@ -365,12 +365,14 @@ impl<'o> Live<'o> {
     fn check(&mut self) {
         self.show_state();
         let acknowledged = self.storm.acknowledgements();
-        let count = counted(acknowledged.len() as u64, "acknowledged message");
-        match proof::prove(&self.options.program, &self.cluster, &acknowledged) {
-            Ok(audited) => {
+        let (program, cluster) = (&self.options.program, &self.cluster);
+        let checked = proof::prove(program, cluster, &acknowledged)
+            .and_then(|audited| Ok((audited, proof::Found::count(program, cluster)?)));
+        match checked {
+            Ok((audited, found)) => {
                 let text = format!(
-                    "Nothing was lost: found {count} on a majority of the disks. (The LINES column \
-                     below counts only those already marked as decided.)"
+                    "{} (The LINES column below counts only those already marked as decided.)",
+                    found.summary()
                 );
                 let details = format!("$ indelible {}\n{}", audited.command, audited.said);
                 self.feed.prove(&text, &details);

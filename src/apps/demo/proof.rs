@@ -9,8 +9,11 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
+use serde::Deserialize;
+
 use super::executed::describe;
 use super::{Error, harness, program};
+use crate::apps::master::counted;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
 
@@ -66,6 +69,34 @@ pub(super) fn audit_acknowledged(
     let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
     fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?;
     audit(program, cluster, &["--acks", ACKNOWLEDGED])
+}
+
+/// The audit's counts of the acknowledged messages.
+#[derive(Debug, Deserialize)]
+pub(super) struct Found {
+    /// The messages that are on a majority of the disks.
+    acknowledged: u64,
+    acknowledged_unchecked: u64,
+}
+
+impl Found {
+    /// Counts the messages in the list that [`prove`] has written.
+    pub(super) fn count(program: &Path, cluster: &LocalCluster) -> Result<Found, Error> {
+        let audited = audit(program, cluster, &["--acks", ACKNOWLEDGED, "--json"])?;
+        Ok(serde_json::from_str(&audited.said).map_err(std::io::Error::other)?)
+    }
+
+    /// Returns the result as a sentence that claims only what the audit has seen.
+    pub(super) fn summary(&self) -> String {
+        let found = counted(self.acknowledged, "acknowledged message");
+        match self.acknowledged_unchecked {
+            0 => format!("Nothing was lost: found {found} on a majority of the disks."),
+            unchecked => format!(
+                "Found {found} on a majority of the disks. Another {unchecked} could not be \
+                 checked; the audit below gives the reason."
+            ),
+        }
+    }
 }
 
 /// Runs `indelible audit` with these further flags on all stores of a stopped cluster.
@@ -139,6 +170,16 @@ mod tests {
 
     fn acknowledged(client: usize, number: u64, slot: u64) -> Acknowledgement {
         Acknowledgement { client, number, slot }
+    }
+
+    /// Fails if unchecked messages are reported as found, or as not lost.
+    #[test]
+    fn summary_claims_a_majority_only_for_found_messages() {
+        let summary =
+            |unchecked| Found { acknowledged: 2, acknowledged_unchecked: unchecked }.summary();
+        let found = "2 acknowledged messages on a majority of the disks.";
+        assert_eq!(summary(0), format!("Nothing was lost: found {found}"));
+        assert!(summary(5).starts_with(&format!("Found {found} Another 5 could not be checked")));
     }
 
     #[test]

@@ -33,8 +33,9 @@ use report::Row;
 /// `audit` copies the logs to the temporary directory, one at a time, and reads the copies.
 ///
 /// Pass the cluster file if you have it. Without it, `audit` takes the membership from the stores,
-/// and cannot tell which members are witnesses. Slots that cannot be checked, because of log
-/// compaction or a missing store, are counted and reported with the reason.
+/// and cannot tell which members are witnesses. Slots and messages that cannot be checked, because
+/// of log compaction or a missing store, are counted and reported with the reason. If an
+/// acknowledged message is on none of the given stores, the audit fails.
 ///
 /// Prints a table of the stores, and how much was checked for each invariant. Invariants A1 to R4
 /// are from "Paxos Made Moderately Complex". If an invariant is violated, `audit` prints the
@@ -98,7 +99,12 @@ pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
     };
     writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
     match outcome {
-        Ok(_) => Ok(()),
+        Ok(proof) => match report::inconclusive(&proof) {
+            Some(why) => {
+                Err(Failure::new(Status::Missing, format!("audit is inconclusive: {why}")))
+            }
+            None => Ok(()),
+        },
         Err(Refuted { invariant, why, .. }) => {
             let line = format!("audit failed: {why} (violates invariant `{}`)", invariant.name());
             Err(Failure::new(Status::Refuted, line))

@@ -30,18 +30,45 @@ pub struct Acknowledged {
     pub place: u64,
 }
 
+/// The acknowledged messages that the audit could neither find on a majority nor refute, by reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unchecked {
+    /// Messages on too few stores. Absent or replaced stores may have held the other copies.
+    pub on_minority: u64,
+    /// Messages that no audited store holds. Only absent or replaced stores may have held them.
+    pub on_no_store: u64,
+    /// Messages in history that retention has truncated.
+    pub truncated: u64,
+}
+
+impl Unchecked {
+    /// The number of these messages.
+    #[must_use]
+    pub fn total(self) -> u64 {
+        self.on_minority + self.on_no_store + self.truncated
+    }
+}
+
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Compares all archives with each other, with the logs, and with the acknowledgements, which are
-/// sorted by slot. Returns the number of slots that have an entry.
+/// sorted by slot. Returns the number of slots that have an entry, and the acknowledgements that
+/// were not found on a majority.
 pub(super) fn merge(
     service: &ServiceSpec,
     books: &[Book<'_>],
     configurations: &Configurations,
     acknowledged: &[Acknowledged],
-) -> Result<u64, Failed> {
+) -> Result<(u64, Unchecked), Failed> {
     let cursors = books.iter().map(Cursor::new).collect();
-    let mut merge = Merge { service, books, configurations, cursors, unchecked: acknowledged };
+    let mut merge = Merge {
+        service,
+        books,
+        configurations,
+        cursors,
+        pending: acknowledged,
+        unchecked: Unchecked::default(),
+    };
     let mut entries = 0;
     while let Some(slot) = merge.next_slot()? {
         merge.check_acks(Some(slot), &[])?;
@@ -50,7 +77,7 @@ pub(super) fn merge(
         merge.check_acks(Some(slot.next()), &bodies)?;
     }
     merge.check_acks(None, &[])?;
-    Ok(entries)
+    Ok((entries, merge.unchecked))
 }
 
 /// A reader that moves forward through one archive.
@@ -89,7 +116,8 @@ struct Merge<'b, 'a> {
     configurations: &'b Configurations,
     cursors: Vec<Cursor<'b, 'a>>,
     /// The acknowledgements that are not checked yet, sorted by slot.
-    unchecked: &'b [Acknowledged],
+    pending: &'b [Acknowledged],
+    unchecked: Unchecked,
 }
 
 impl Merge<'_, '_> {
@@ -135,14 +163,14 @@ impl Merge<'_, '_> {
     /// Checks that a majority holds each acknowledged line below `below`; `None` checks all
     /// remaining lines. `bodies` are the archive entries of the slot before `below`, if any.
     fn check_acks(&mut self, below: Option<Slot>, bodies: &[Option<Bytes>]) -> Result<(), Refuted> {
-        while let Some((first, rest)) = self.unchecked.split_first()
+        while let Some((first, rest)) = self.pending.split_first()
             && below.is_none_or(|below| first.slot < below)
         {
             let holds_line = |(at, book): &(usize, &Book<'_>)| self.holds(*at, book, first, bodies);
             let holders = self.configurations.holders(first.slot);
             let books = self.books.iter().enumerate().filter(|(at, _)| holders.has(*at));
             let (on, others): (Vec<_>, Vec<_>) = books.partition(holds_line);
-            // A replacement store counts as a holder, since it may still be fetching the line.
+            // A replacement store may still be fetching a line that the lost store held.
             let lost = others.iter().filter(|(_, book)| {
                 book.applied <= first.slot && first.slot < book.ledger.lost_below()
             });
@@ -150,7 +178,14 @@ impl Merge<'_, '_> {
             if (on.len() + absent + lost.count()) * 2 <= members {
                 return Err(self.missing(first, on.len(), bodies));
             }
-            self.unchecked = rest;
+            if on.len() * 2 <= members {
+                if self.books.iter().enumerate().any(|book| holds_line(&book)) {
+                    self.unchecked.on_minority += 1;
+                } else {
+                    self.unchecked.on_no_store += 1;
+                }
+            }
+            self.pending = rest;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Invariant;
-use super::archives::{self, Acknowledged};
+use super::archives::{self, Acknowledged, Unchecked};
 use super::configurations::Configurations;
 use super::refuted::Refuted;
 use super::slots::{self, Slots};
@@ -55,9 +55,10 @@ pub struct Proof {
     pub entries: u64,
     /// The number of snapshots and states that were compared with those of another store.
     pub states: u64,
-    /// The number of acknowledgements that a majority of the stores confirms. Those in history
-    /// that retention has cut do not count.
+    /// The number of acknowledgements that a majority of the members holds.
     pub acknowledged: u64,
+    /// The other acknowledgements.
+    pub unchecked: Unchecked,
 }
 
 /// The reason why an audit fails.
@@ -128,15 +129,17 @@ pub(crate) fn compare_as(
     let decided = ends.max().unwrap_or_default();
     let slots = slots::sweep(&logs, &configurations, decided)?;
     let first = books.iter().map(Book::first).max().unwrap_or_default();
+    let listed = acknowledged.len() as u64;
     acknowledged.retain(|it| it.slot >= first);
     acknowledged.sort_by_key(|it| it.slot);
-    let entries = archives::merge(service, books, &configurations, &acknowledged)?;
+    let (entries, mut unchecked) = archives::merge(service, books, &configurations, &acknowledged)?;
+    unchecked.truncated = listed - acknowledged.len() as u64;
     let states = check_states(books)?;
     let mut read = Read::default();
     logs.iter().for_each(|log| read.add(log.counts()));
-    let (stores, acknowledged) = (books.len() as u64, acknowledged.len() as u64);
+    let (stores, acknowledged) = (books.len() as u64, listed - unchecked.total());
     let members = configurations.last().members as u16;
-    Ok(Proof { members, stores, read, slots, entries, states, acknowledged })
+    Ok(Proof { members, stores, read, slots, entries, states, acknowledged, unchecked })
 }
 
 /// Checks that no store has been replaced. Votes from a replaced store do not count.

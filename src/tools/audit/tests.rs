@@ -216,6 +216,22 @@ fn slots_without_evidence_count_as_undecided() {
     assert_eq!(refuted.invariant, Invariant::Majority, "{refuted}");
 }
 
+/// Fails if an absent or a replaced store counts as a copy of an acknowledged message.
+#[test]
+fn only_found_copies_confirm_an_acknowledgement() {
+    let counts = |stores: &[Store], lines: &[&str]| {
+        let proof = audit(3, stores, lines).expect("nothing is refuted");
+        (proof.acknowledged, proof.unchecked.on_minority, proof.unchecked.on_no_store)
+    };
+    let stores = clean();
+    assert_eq!(counts(&stores[..2], &["0 ann: 1", "3 ann: 3"]), (2, 0, 0));
+    assert_eq!(counts(&stores[..1], &["0 ann: 1", "3 ann: 3", "9 ann: 9"]), (0, 2, 1));
+
+    let (led, replaced) = ([run(0, 0, 0, 0, &[1]), decided(1)], [status(0, false)]);
+    assert_eq!(counts(&logs(&[&led, &replaced, &replaced]), &["0 ann: 1"]), (0, 1, 0));
+    assert_eq!(counts(&logs(&[&[], &replaced, &replaced]), &["0 ann: 1"]), (0, 0, 1));
+}
+
 /// Fails if the audit assumes that a lost store has not voted. Also fails if the audit ignores the
 /// new store's records, or counts imported values as that store's votes.
 #[test]

@@ -26,6 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("operations::audits::a_forged_record_is_refuted", forged),
         test("operations::audits::trimmed_slots_are_read_from_the_archives", trimmed),
+        test("operations::audits::a_missing_store_is_no_copy_of_a_message", missing_store),
         test("operations::audits::whatever_chat_prints_proves", printed),
     ]
 }
@@ -153,6 +154,27 @@ async fn trimmed() -> Result<(), Failed> {
     let refuted = &audit_all(&cluster, "--acks said.log", REFUTED)?["refuted"];
     assert_eq!(refuted["invariant"], "acknowledged");
     assert_eq!(refuted["records"].as_array().map(Vec::len), Some(3), "{refuted}");
+    Ok(())
+}
+
+/// Two of three stores hold the messages. Fails if the audit of fewer stores reports a majority,
+/// or if it succeeds although no given store has the messages.
+async fn missing_store() -> Result<(), Failed> {
+    let mut cluster = TestCluster::running(3, &[]).await?;
+    cluster.kill(NODES[2]);
+    fs::write(cluster.path("acks"), cluster.send("one\ntwo\n")?)?;
+    cluster.kill_all(&NODES);
+    for (stores, status, verdict, found, line) in [
+        ("node-0 node-1", 0, "proved", 2, " 2 lines"),
+        ("node-0 node-2", 0, "proved", 0, "0 acknowledged messages found on a majority, and 2"),
+        ("node-2", MISSING, "inconclusive", 0, "2 cannot be checked: 2 on none of the given"),
+    ] {
+        let flags = format!("--acks acks -f cluster.toml {stores}");
+        let json = audit(&cluster, &flags)?.fails(status, "")?.json();
+        assert_eq!(json["verdict"], verdict, "{json}");
+        assert_eq!([&json["acknowledged"], &json["acknowledged_unchecked"]], [found, 2 - found]);
+        cluster.offline(&format!("audit {flags}")).run()?.prints(status, line)?;
+    }
     Ok(())
 }
 

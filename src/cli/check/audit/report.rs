@@ -113,11 +113,30 @@ fn extent(invariant: Invariant, proof: &Proof) -> String {
         },
         Invariant::Majority => majority(proof),
         Invariant::Once => count(slots.requests, "request"),
-        Invariant::Acknowledged if proof.acknowledged == 0 => {
-            "no acknowledged messages to check (see --acks)".to_owned()
-        }
-        Invariant::Acknowledged => count(proof.acknowledged, "line"),
+        Invariant::Acknowledged => acknowledged(proof),
     }
+}
+
+fn acknowledged(proof: &Proof) -> String {
+    let (found, unchecked) = (proof.acknowledged, proof.unchecked);
+    match (found, unchecked.total()) {
+        (0, 0) => return "no acknowledged messages to check (see --acks)".to_owned(),
+        (_, 0) => return count(found, "line"),
+        _ => (),
+    }
+    let reasons = [
+        (unchecked.on_minority, "with a missing or replaced store"),
+        (unchecked.on_no_store, "on none of the given stores"),
+        (unchecked.truncated, "truncated"),
+    ];
+    let reasons = reasons.iter().filter(|(number, _)| *number > 0);
+    let reasons: Vec<String> = reasons.map(|(number, why)| format!("{number} {why}")).collect();
+    format!(
+        "{found} of {}; {} cannot be checked: {}",
+        count(found + unchecked.total(), "line"),
+        unchecked.total(),
+        reasons.join(", ")
+    )
 }
 
 fn majority(proof: &Proof) -> String {
@@ -154,10 +173,26 @@ fn count(number: u64, what: &str) -> String {
 /// Returns the verdict if no invariant is violated.
 fn verdict(proof: &Proof) -> String {
     let stores = format!("{} of {} members", count(proof.stores, "store"), proof.members);
-    match proof.slots.undecided {
-        0 => format!("{FULLY_PROVED} {stores}"),
-        _ => format!("proved, as far as can be told: {stores}"),
+    if let Some(why) = inconclusive(proof) {
+        return format!("inconclusive: {why}");
     }
+    match (proof.slots.undecided, proof.unchecked.total()) {
+        (0, 0) => format!("{FULLY_PROVED} {stores}"),
+        (_, 0) => format!("proved, as far as can be told: {stores}"),
+        (_, unchecked) => format!(
+            "proved, as far as can be told: {stores}; {} found on a majority, and {unchecked} \
+             could not be checked",
+            count(proof.acknowledged, "acknowledged message")
+        ),
+    }
+}
+
+/// Explains why an audit without a violation still fails: a message may be lost.
+pub(super) fn inconclusive(proof: &Proof) -> Option<String> {
+    let missing = proof.unchecked.on_no_store;
+    (missing > 0).then(|| {
+        format!("{} found on none of the given stores", count(missing, "acknowledged message"))
+    })
 }
 
 /// Returns the audit as one JSON object.
@@ -182,8 +217,13 @@ pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
         let one = |it: &Invariant| json!({ "name": it.name(), "proved": extent(*it, proof) });
         Invariant::ALL.iter().map(one).collect()
     };
+    let verdict = match proof {
+        None => "refuted",
+        Some(proof) if inconclusive(proof).is_some() => "inconclusive",
+        Some(_) => "proved",
+    };
     json!({
-        "verdict": if proof.is_some() { "proved" } else { "refuted" },
+        "verdict": verdict,
         "members": proof.map(|proof| proof.members),
         "stores": rows.iter().map(row).collect::<Vec<_>>(),
         "invariants": proof.map(invariant),
@@ -196,6 +236,7 @@ pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
             "absent": slots.absent,
         })),
         "acknowledged": proof.map(|proof| proof.acknowledged),
+        "acknowledged_unchecked": proof.map(|proof| proof.unchecked.total()),
         "refuted": outcome.as_ref().err().map(|refuted| json!({
             "invariant": refuted.invariant.name(),
             "why": refuted.why,
