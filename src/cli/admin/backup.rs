@@ -26,9 +26,10 @@ use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, s
 ///
 /// If a majority of the stores are lost, use --from-store to create a backup from the remaining
 /// stores. That backup contains the commands that they know to be decided, and the accepted
-/// commands that a new leader would adopt. With less than a majority of the stores, the command
-/// warns that acknowledged writes may be missing. If part of the history is missing from all of
-/// them, the backup contains only the history after that part. See docs/lost-majority.md.
+/// commands that a new leader would adopt. With less than a majority of the stores, acknowledged
+/// writes may be missing. If part of the history is missing from all stores, the backup can contain
+/// only the history after that part. In both cases, the command fails unless you pass
+/// --accept-loss. See docs/lost-majority.md.
 ///
 /// The file gets its final name only after it is complete and fsynced. An existing file is never
 /// overwritten. With `--to -`, the backup is written to standard output and the summary to standard
@@ -42,7 +43,7 @@ Examples:
   indelible backup -f team.toml --to clean.backup --erase-hidden
   indelible backup --check room-1217.backup
   indelible backup -f room.toml --to - | gzip > room.backup.gz
-  indelible backup --from-store store-2 --to last.backup    # after a majority is lost")]
+  indelible backup --from-store store-2 --accept-loss --to last.backup    # a majority is lost")]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -59,6 +60,9 @@ pub(crate) struct BackupArgs {
     #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with = "check")]
     from_store: Vec<PathBuf>,
+    /// With --from-store, write the backup even if acknowledged writes or history may be missing
+    #[arg(long, env = "INDELIBLE_ACCEPT_LOSS", conflicts_with = "check")]
+    accept_loss: bool,
     /// Omit the text of hidden messages and polls, and the events of deleted topics, so that a
     /// cluster restored from the backup has no copy of them. See docs/erasing.md
     #[arg(long, env = "INDELIBLE_ERASE_HIDDEN", conflicts_with = "check")]
@@ -197,7 +201,8 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         args.cluster.check_store(folder, store)?;
     }
     check_service(&stores, service, flags.service())?;
-    let recovered = stores.erasing(args.erase_hidden).back_up(service.machine, target)?;
+    let stores = stores.erasing(args.erase_hidden).accepting_loss(args.accept_loss);
+    let recovered = stores.back_up(service.machine, target)?;
     report(
         target,
         &format!(
@@ -310,6 +315,12 @@ impl From<StoresError> for Failure {
         let status = match error {
             StoresError::Store(error) => return Failure::from(error),
             StoresError::Backup(error) => return Failure::from(error),
+            StoresError::Incomplete(_) => {
+                let advice = "No backup was written. Pass all remaining stores. If no other store \
+                              is left, add --accept-loss";
+                return Failure::new(Status::Usage, harmless(error.to_string().as_bytes()))
+                    .and(advice);
+            }
             StoresError::Missing(_) => Status::Missing,
             StoresError::Mismatch(_) => Status::Config,
             StoresError::Damaged { .. }

@@ -53,6 +53,8 @@ pub struct Stores {
     folders: Vec<(PathBuf, u32)>,
     /// Whether the backup leaves out hidden text and deleted topics.
     erases: bool,
+    /// Whether a backup is written although it may lack acknowledged writes.
+    accepts_loss: bool,
 }
 
 /// A finished backup from stores.
@@ -106,6 +108,10 @@ pub enum StoresError {
         /// The stores that could be left out to get an earlier backup without the gap, if any.
         ahead: Vec<String>,
     },
+    /// The backup could lack acknowledged writes, for this reason. Only `indelible backup` fails in
+    /// this way: [`Stores::back_up`] returns the reason in [`Recovered::incomplete`].
+    #[error("acknowledged writes may be missing: {0}")]
+    Incomplete(String),
     /// The service cannot read a snapshot.
     #[error("{}/{error}", store.display())]
     Unreadable {
@@ -200,6 +206,7 @@ impl Stores {
             contents: Vec::new(),
             folders: Vec::new(),
             erases: false,
+            accepts_loss: true,
         })
     }
 
@@ -207,6 +214,12 @@ impl Stores {
     #[cfg(feature = "cli")]
     pub(crate) fn erasing(self, erases: bool) -> Stores {
         Stores { erases, ..self }
+    }
+
+    /// Chooses whether a backup that may lack acknowledged writes is written, or is an error.
+    #[cfg(feature = "cli")]
+    pub(crate) fn accepting_loss(self, accepts_loss: bool) -> Stores {
+        Stores { accepts_loss, ..self }
     }
 
     /// Returns the incarnation of each store, in the order of the folders.
@@ -288,6 +301,11 @@ impl Stores {
             let line = "the stores contain no commands; they may have been recreated after a disk \
                         loss. Pass a surviving store, or restore an earlier backup";
             return Err(StoresError::Mismatch(line.to_owned()));
+        }
+        if let Some(why) = &recovered.incomplete
+            && !self.accepts_loss
+        {
+            return Err(StoresError::Incomplete(why.clone()));
         }
 
         let cluster = self.name().to_owned();

@@ -20,8 +20,8 @@ use crate::support::history::PACE;
 use crate::support::need::Need;
 use crate::support::released::{checksums, unpack};
 use crate::support::{
-    Child, Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, final_checks, indelible,
-    options, test, test_if,
+    Child, Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, entries, final_checks,
+    indelible, options, test, test_if,
 };
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -116,7 +116,12 @@ async fn majorities() -> Result<(), Failed> {
     for given in [&[0, 1][..], &[2, 0], &[1, 2], &[2, 2]] {
         let is_majority = given != [2, 2];
         let given: Vec<PathBuf> = given.iter().map(|node| stores[*node].clone()).collect();
-        let (output, lines) = backup(&given, &[])?;
+        if !is_majority {
+            backup(&given, &[])?.0.fails(USAGE, "--accept-loss")?;
+            let piped = indelible("backup --to - --from-store").args(&given).run()?;
+            assert_eq!(piped.fails(USAGE, "from only 1 of 3")?.out, "");
+        }
+        let (output, lines) = backup(&given, if is_majority { &[] } else { &["--accept-loss"] })?;
         let output = output.fails(0, "")?;
         assert_eq!(output.err.contains(WARNING), !is_majority, "{output:?}");
         let lines: BTreeSet<String> = lines.into_iter().collect();
@@ -156,7 +161,7 @@ async fn tokens() -> Result<(), Failed> {
     let late = granted(&mut LockClient::open(cluster.cluster(), terms), "late").await?;
     cluster.kill_all(&ALL);
     let file = cluster.path("locks.backup");
-    let mut backup = cluster.offline("backup --from-store node-2 --to locks.backup");
+    let mut backup = cluster.offline("backup --from-store node-2 --accept-loss --to locks.backup");
     // Addresses do not name a service.
     backup.args(["--replicas", cluster.address(last), "--cluster-name", &cluster.cluster().name]);
     backup.run()?.success()?;
@@ -198,7 +203,7 @@ async fn releases() -> Result<(), Failed> {
         }
     }
     let (uncounted, _) = backup(&[first.join("room-0"), first.join("room-1")], &[])?;
-    assert!(uncounted.status == 0 && uncounted.err.contains(WARNING), "{uncounted:?}");
+    uncounted.fails(USAGE, "the cluster file is needed")?;
     let (mixed, _) = backup(&[first.join("room-0"), second.join("room-1")], &[])?;
     assert!(mixed.err.contains("belong to different clusters"), "{mixed:?}");
     assert!(checksums(&[data.path().to_owned()])? == before, "a file has changed");
@@ -211,7 +216,7 @@ fn backup(stores: &[PathBuf], flags: &[&str]) -> Result<(Output, Vec<String>), F
     let file = folder.path().join("backup");
     let mut command = indelible("backup --from-store");
     let output = command.args(stores).arg("--to").arg(&file).args(flags).run()?;
-    assert_eq!(file.exists(), output.status == 0, "{output:?}");
+    assert_eq!(entries(folder.path())?.len(), usize::from(output.status == 0), "{output:?}");
     let mut lines = Vec::new();
     if file.exists() {
         let mut reader = Reader::open(&file)?;

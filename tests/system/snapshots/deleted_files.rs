@@ -89,7 +89,8 @@ async fn restored_lines(old: &TestCluster) -> Result<String, Failed> {
     let named = |it| Cluster { name: "restored".to_owned(), ..it }.with_all_services();
     let mut new = TestCluster::plaintext(options(1), named)?;
     let mut backup = old.offline("backup --from-store node-0 node-1 node-2 --to");
-    backup.arg(new.path("backup")).run()?.fails(0, "no history before slot")?;
+    backup.arg(new.path("backup")).run()?.fails(exit::USAGE, "--accept-loss")?;
+    backup.arg("--accept-loss").run()?.fails(0, "no history before slot")?;
     new.wipe(NodeId(0))?;
     let restore = "restore backup --id=0 --ballast=0 --first-slot=1000000";
     new.on_store(NodeId(0), restore).run()?.success()?;

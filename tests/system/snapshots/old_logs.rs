@@ -9,7 +9,7 @@ use indelible::storage::wal::Store;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::{self, PACE};
-use crate::support::{Run, TestCluster, options, test, until};
+use crate::support::{Run, TestCluster, exit, options, test, until};
 
 /// The slot that a snapshot must reach. Most slots below it hold messages written after the copy.
 const SNAPSHOT_SLOT: u64 = 100;
@@ -105,7 +105,8 @@ async fn all_members() -> Result<(), Failed> {
     let renamed = |it| Cluster { name: "restored".to_owned(), ..it }.with_all_services();
     let mut new = TestCluster::plaintext(options(1), renamed)?;
     let mut backup = old.offline("backup --from-store node-0 node-1 node-2 --to");
-    backup.arg(new.path("backup")).run()?.fails(0, "logs end before the snapshot")?;
+    backup.arg(new.path("backup")).run()?.fails(exit::USAGE, "--accept-loss")?;
+    backup.arg("--accept-loss").run()?.fails(0, "logs end before the snapshot")?;
     new.wipe(NodeId(0))?;
     let restore = "restore backup --id=0 --ballast=0 --first-slot=1000000";
     new.on_store(NodeId(0), restore).run()?.success()?;

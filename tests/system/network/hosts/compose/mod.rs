@@ -233,7 +233,8 @@ async fn logs(mut engine: Engine) -> Result<(), Failed> {
     }
 
     engine.down().await?;
-    let salvage = "backup --from-store /var/lib/indelible/store --to /var/lib/indelible/last";
+    let salvage =
+        "backup --accept-loss --from-store /var/lib/indelible/store --to /var/lib/indelible/last";
     let output = engine.run("node0", salvage)?.run()?;
     assert!(output.status == 0 && !output.err.contains("INFO"), "{output:?}");
 
