@@ -125,7 +125,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         return args.check.as_deref().map_or(Ok(()), check);
     };
     if !stream::is_stream(target) {
-        volume::warn_if_outside(target);
+        volume::check_inside(target)?;
     }
     if !args.from_store.is_empty() {
         return from_stores(args, target);
@@ -282,8 +282,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     check_is_new(&args.cluster).map_err(|failure| failure.and(RENUMBER))?;
     let node = member(&cluster, args.id)?;
     let (options, first) = (args.ballast.options()?, args.first_slot.map(Slot));
+    volume::check_inside(&args.store)?;
     let restored = backup::restore(&args.backup, &cluster, node, &args.store, options, first)?;
-    volume::warn_if_outside(&args.store);
     crate::cli::write_line(&format!(
         "{}: node {} of {}, begins at slot {}",
         args.store.display(),

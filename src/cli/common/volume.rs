@@ -1,11 +1,20 @@
-//! Warns of files that are meant to last, but that vanish with their container.
+//! Protects files that are meant to last from vanishing with their container.
 //!
 //! The image sets `INDELIBLE_VOLUME` to the path of its volume. Without that variable, the program
 //! assumes that it runs in no container.
 
 use std::path::Path;
 
+use super::exit::{Failure, Status};
 use crate::storage::disk::mounts;
+
+/// Refuses a path for a new store or backup that would vanish with the container.
+pub(crate) fn check_inside(path: &Path) -> Result<(), Failure> {
+    let Some(warning) = warning(path) else { return Ok(()) };
+    let advice = "Nothing was written. If the data is temporary, set INDELIBLE_VOLUME to an empty \
+                  string";
+    Err(Failure::new(Status::Config, warning).and(advice))
+}
 
 /// Logs the [`warning`] for a path, if there is one.
 pub(crate) fn warn_if_outside(path: &Path) {

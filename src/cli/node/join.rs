@@ -8,7 +8,7 @@ use super::{BallastArgs, RunArgs, serve};
 use crate::cli::admin::reconfiguration;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::unanswered;
+use crate::cli::common::{unanswered, volume};
 use crate::cli::write_line;
 use crate::client::{MemberAnswer, Present, Probe, admin};
 use crate::cluster::Member;
@@ -66,6 +66,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
     let mut made = None;
     if !Store::exists(&args.store) {
+        volume::check_inside(&args.store)?;
         let listed = || cluster.member(node).map(|member| member.address.clone());
         let Some(address) = args.run.address.clone().or_else(listed) else {
             let line = "the new member has no address; pass --address HOST:PORT so that the other \

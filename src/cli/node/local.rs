@@ -145,6 +145,11 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
             let line = "--restart-delay requires a cluster with --service poll --witness";
             return Err(Failure::new(Status::Usage, line));
         }
+        if is_new {
+            volume::check_inside(&args.dir)?;
+        } else {
+            volume::warn_if_outside(&args.dir);
+        }
         let page = args.replay.as_deref().map(RunPage::check).transpose()?;
         // Bind all ports before creating the folder, so that a port conflict leaves no files.
         // The members' ports stay bound until the gateway has opened its own ports.
@@ -154,7 +159,6 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         if is_new {
             create(args, &cluster, &file)?;
         }
-        volume::warn_if_outside(&args.dir);
         client::pin_members(&cluster, Some(&file));
         SuggestedFlags { file: Some(&file), ..SuggestedFlags::default() }.install(&cluster);
         let interrupted = gateway.interrupted()?;

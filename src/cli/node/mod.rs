@@ -226,9 +226,9 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     if paths::is_store(&existing) {
         return Err(wal::Error::Exists(existing).into());
     }
+    volume::check_inside(&args.store)?;
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format(&args.store, &identity, options)?;
-    volume::warn_if_outside(&args.store);
     tracing::info!(store = %args.store.display(), "initialized the data directory");
     Ok(())
 }
@@ -286,6 +286,9 @@ pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster().map_err(retry_if_early)?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
     let own = Own { cluster: &cluster, named: &args.cluster, node, store };
+    if args.init.init && Store::is_vacant(store) {
+        volume::check_inside(store)?;
+    }
     if args.init.replace_lost {
         return replace_lost::run(&own, &args.init, &args.run);
     }

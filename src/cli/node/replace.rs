@@ -14,7 +14,7 @@ use crate::cli::admin::reconfiguration::{check_all_listed, check_voter};
 use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::unanswered;
+use crate::cli::common::{unanswered, volume};
 use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::NodeId;
@@ -79,6 +79,7 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
         );
         return serve(&own, None, &args.run);
     }
+    volume::check_inside(&args.store)?;
     let runtime = crate::cli::runtime()?;
     // Another cluster may only hold the address of a member that is down, and `replace` waits for
     // those. No waiting ends a refusal of the certificate.

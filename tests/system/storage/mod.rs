@@ -8,6 +8,7 @@ pub(crate) mod power;
 mod slow_disks;
 pub(crate) mod store;
 mod sync_order;
+mod volumes;
 
 use libtest_mimic::Trial;
 
@@ -21,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         slow_disks::tests(),
         store::tests(),
         sync_order::tests(),
+        volumes::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

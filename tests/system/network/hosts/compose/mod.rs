@@ -158,11 +158,11 @@ async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
     engine.exec("node0", "indelible status")?.run()?.success()?;
     engine.exec("node0", "indelible chat --name ann")?.run_with("after\n")?.prints(0, "before")?;
     let backup = engine.exec("node0", "indelible backup --to room.backup")?.run()?;
-    backup.fails(0, "in the volume /var/lib/indelible").map(drop)
+    backup.fails(exit::CONFIG, "in the volume /var/lib/indelible").map(drop)
 }
 
 /// Fails if `cli` cannot read the user's private files, if the user does not own what it writes, or
-/// if a store that vanishes with its container gets no warning.
+/// if a store that would vanish with its container is created.
 fn tools(engine: &Engine) -> Result<(), Failed> {
     let script = "start 3 1\r\nsendMessage 0 hello\r\nallClear\r\nprintChatLog 0\r\n";
     engine.run("cli", "master")?.run_with(script)?.prints(0, "0 0: hello")?;
@@ -176,7 +176,10 @@ fn tools(engine: &Engine) -> Result<(), Failed> {
     assert_eq!(engine.file("run.html").metadata()?.uid(), OWNER);
     let warning = "in the volume /var/lib/indelible";
     engine.run("cli", "master --keep")?.run()?.fails(0, warning)?;
-    engine.run("node0", "format --id 0 --ballast 0 --store team")?.run()?.fails(0, warning)?;
+    engine
+        .run("node0", "format --id 0 --ballast 0 --store team")?
+        .run()?
+        .fails(exit::CONFIG, warning)?;
     Ok(())
 }
 
