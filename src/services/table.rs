@@ -144,11 +144,16 @@ pub(crate) fn of_store(
 
 /// The name of a service that the table lacks.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the store belongs to the service {0:?}, but this binary can run only {all}",
-    all = names()
-)]
+#[error("the store belongs to {}, but this binary can run only {}", describe(.0), names())]
 pub(crate) struct UnknownService(String);
+
+/// Names a service in a message. A custom service may have the empty name.
+pub(crate) fn describe(service: &str) -> String {
+    match service {
+        "" => "an unnamed service".to_owned(),
+        name => format!("the service {name:?}"),
+    }
+}
 
 impl ServiceSpec {
     /// Applies this service and its default election timeout to a cluster that was given by flags.

@@ -264,11 +264,12 @@ fn check(path: &Path) -> Result<(), Failure> {
         }
     }
     let (header, bytes) = (reader.header(), reader.bytes());
+    let service = if header.service.is_empty() { "unnamed" } else { &header.service };
     crate::cli::write_line(&format!(
         "{}: {} ({}), all below slot {}, {} entries, {}, made at {}\nfirst entry: {}",
         path.display(),
         harmless(header.cluster.as_bytes()),
-        harmless(header.service.as_bytes()),
+        harmless(service.as_bytes()),
         header.snapshot.applied,
         header.snapshot.archive.entries - header.snapshot.base().entries,
         size(bytes),

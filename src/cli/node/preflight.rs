@@ -40,8 +40,7 @@ impl RunArgs {
 pub(super) fn check_service(cluster: &Cluster, replica: &Probe) -> Result<(), Failure> {
     let own = table::of(cluster).name;
     let other = match replica.service() {
-        Some("") => "an unnamed service".to_owned(),
-        Some(other) if other != own => format!("the service {other:?}"),
+        Some(other) if other != own => table::describe(other),
         Some(_) | None => return Ok(()),
     };
     let line = format!(

@@ -9,13 +9,15 @@
 //!   default, even when it is started on an application's store by mistake.
 //! - A store that already holds commands records nothing. The state machine that applied them is
 //!   unknown, and need not be the one that starts now.
-//! - A state machine without a name is neither recorded nor refused.
+//! - A state machine without a name is never refused, and is recorded as the empty name. That name
+//!   excludes only the service that the identity implies, so the application can choose a name
+//!   later.
 
 use std::path::Path;
 
 use super::error::Error;
 use super::sealed::SealedFile;
-use crate::cluster::Service;
+use crate::cluster::{Service, split_identity};
 use crate::paxos::{AcceptorState, Slot};
 
 pub(super) const FILE_NAME: &str = "service-name";
@@ -42,10 +44,19 @@ pub(super) fn admit(
     service: &str,
     state: &AcceptorState,
 ) -> Result<(), Error> {
-    if service.is_empty() {
-        return Ok(());
-    }
     match read(store)? {
+        Some(_) if service.is_empty() => Ok(()),
+        Some(recorded) if recorded.is_empty() && service == split_identity(cluster).1 => {
+            Err(Error::Foreign {
+                path: store.to_owned(),
+                found: "an unnamed custom service".to_owned(),
+                expected: format!(
+                    "{service:?}. Start the node with the application's own binary. If the store \
+                     does belong to {service:?}, remove the file `{FILE_NAME}` from the store"
+                ),
+            })
+        }
+        Some(recorded) if recorded.is_empty() => write(store, cluster, service),
         Some(recorded) if recorded != service => Err(Error::Foreign {
             path: store.to_owned(),
             found: format!("the service {recorded:?}"),
@@ -92,6 +103,19 @@ mod tests {
         start("").and_then(|()| start("kv")).expect("nothing has changed");
     }
 
+    /// Fails if chat may run on the store of an unnamed service, or if that service cannot restart
+    /// or get a name after it has applied commands.
+    #[test]
+    fn unnamed_service_excludes_chat_and_can_be_named_later() {
+        let folder = tempfile::tempdir().expect("a folder");
+        admit(folder.path(), "room", "", &AcceptorState::default()).expect("the first start");
+        let restart = |service| admit(folder.path(), "room", service, &with(command(1)));
+        let why = restart("chat").expect_err("another service").to_string();
+        assert!(why.contains("an unnamed custom service, not to \"chat\""), "{why}");
+        restart("").and_then(|()| restart("kv")).expect("the same application");
+        assert_eq!(read(folder.path()).expect("read").as_deref(), Some("kv"));
+    }
+
     /// Fails if a start records an uncertain service name, which would lock another service out.
     #[test]
     fn uncertain_service_name_is_not_recorded() {
@@ -100,7 +124,7 @@ mod tests {
         let cases = [
             ("room", "chat", &new),
             ("vault/lock", "lock", &new),
-            ("room", "", &new),
+            ("room", "", &with(command(1))),
             ("room", "kv", &with(command(1))),
             ("room", "kv", &trimmed),
         ];

@@ -257,9 +257,10 @@ impl Stores {
         Service::of_identity(self.logs.cluster())
     }
 
-    /// The name of the service that any of the stores records.
+    /// The name of the service that any of the stores records. The empty name counts last, because
+    /// the service may have got its name after a store was last used.
     fn recorded_service(&self) -> Option<&str> {
-        self.contents.iter().find_map(Contents::service)
+        self.contents.iter().filter_map(Contents::service).min_by_key(|name| name.is_empty())
     }
 
     /// Looks up the stores' service among the built-in services.
@@ -454,7 +455,7 @@ impl Stores {
 
     /// Returns the service name for the backup's header. `machine` is the state machine's name.
     fn service_of_backup(&self, machine: &'static str) -> Result<&str, StoresError> {
-        let name = self.recorded_service().unwrap_or(machine);
+        let name = self.recorded_service().filter(|name| !name.is_empty()).unwrap_or(machine);
         if name != machine && !machine.is_empty() {
             let line = format!("the stores belong to the service {name:?}, not to {machine:?}");
             return Err(StoresError::Mismatch(line));

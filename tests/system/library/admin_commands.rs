@@ -13,8 +13,10 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 use super::for_own_service;
+use crate::support::need::Need;
 use crate::support::{
-    Child, Run, TIMEOUT, TestCluster, command, exit, isolation, only, options, test, until,
+    Child, Run, TIMEOUT, TestCluster, command, exit, isolation, only, options, released, test,
+    test_if, until,
 };
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -28,7 +30,12 @@ pub(crate) fn tests() -> Vec<Trial> {
             mistaken_start,
         ),
         test("library::admin_commands::binary_can_be_a_witness_for_any_service", witness),
-        test("library::admin_commands::a_service_without_a_name_is_not_joined", nameless),
+        test("library::admin_commands::a_service_without_a_name_is_not_taken_for_chat", nameless),
+        test_if(
+            "library::admin_commands::the_previous_release_opens_an_unnamed_store",
+            &[Need::Released(released::newest())],
+            nameless_in_previous_release,
+        ),
         test("library::admin_commands::verify_compares_the_states", async || {
             timeout(2 * TIMEOUT, compare_states()).await?
         }),
@@ -162,7 +169,8 @@ impl StateMachine for Nameless {
     fn restore(&mut self, _: &[u8]) {}
 }
 
-/// Fails if an empty name passes for chat in `join`, or gets into a store or a backup.
+/// Fails if a service without a name passes for chat in `join`, in its store, or in a store that is
+/// restored from its backup.
 async fn nameless() -> Result<(), Failed> {
     let (cluster, ports) = (in_this_process(1)?, Ports::reserve(1)?);
     let storage = Storage::open(&cluster.store(NodeId(0)))?;
@@ -174,13 +182,41 @@ async fn nameless() -> Result<(), Failed> {
         get(&cluster).await?;
         join(&cluster, &ports, "").run_async().await?.fails(exit::CONFIG, "an unnamed service")?;
         cluster.command("backup --to own.backup").run_async().await?.success()?;
-        cluster.offline("backup --check own.backup").run()?.prints(0, "(chat)")
+        cluster.offline("backup --check own.backup").run()?.prints(0, "(unnamed)")
     };
     let (ended, checked) = tokio::join!(member, commands);
     ended?;
     checked?;
-    assert!(!cluster.store(NodeId(0)).join(RECORD).exists());
+
+    let (mut restored, node) = (in_this_process(1)?, NodeId(0));
+    restored.wipe(node)?;
+    let mut restore = restored.on_store(node, "restore --id=0 --ballast=0");
+    restore.arg(cluster.path("own.backup")).run()?.success()?;
+    for cluster in [&cluster, &restored] {
+        cluster
+            .node(node, "")
+            .run_async()
+            .await?
+            .fails(exit::CONFIG, "an unnamed custom service")?;
+        for line in ["inspect node-0", "audit node-0", "backup --to x --from-store node-0"] {
+            cluster.offline(line).run()?.fails(exit::CONFIG, "an unnamed service")?;
+        }
+        cluster.offline("audit --no-replay node-0").run()?.success()?;
+        let storage = Storage::open(&cluster.store(node))?;
+        server::run_member(cluster.cluster(), storage, Nameless, async {}).await?;
+    }
     Ok(())
+}
+
+/// The previous release reads the record of a service's name in every command that opens a store.
+/// Fails if it takes the record of an unnamed service for damage, or for a newer format.
+async fn nameless_in_previous_release() -> Result<(), Failed> {
+    let (cluster, node) = (in_this_process(1)?, NodeId(0));
+    let storage = Storage::open(&cluster.store(node))?;
+    server::run_member(cluster.cluster(), storage, Nameless, async {}).await?;
+    assert!(cluster.store(node).join(RECORD).exists());
+    let program = released::newest().program;
+    released::command_on(program, &cluster, "audit --no-replay node-0").run()?.success().map(drop)
 }
 
 /// A counter that shows in no reply and no archive entry.

@@ -118,7 +118,7 @@ fn a_snapshot_and_the_log_of_another_store_make_one_state() {
     let (recovered, header) = back_up(&[&witness, &replica]).expect("a backup");
     assert_eq!((recovered.decided, recovered.accepted, recovered.entries), (Slot(8), 1, 9));
     assert_eq!(recovered.incomplete, None);
-    let (cluster, service) = ("count".to_owned(), "chat".to_owned());
+    let (cluster, service) = ("count".to_owned(), String::new());
     assert_eq!(header, Header { cluster, service, made_ms: 1008, snapshot: state_at(9) });
 
     let (recovered, header) = back_up(&[&replica, &replica]).expect("a backup");
@@ -225,7 +225,7 @@ fn a_recorded_service_names_the_backup_and_excludes_others() {
     let store = |node| Content { node, decided: 0..3, ..Content::default() }.write(folder.path());
     let (old, new) = (store(0), store(1));
     Store::record_service(&new, "count", "counter").expect("recorded");
-    assert_eq!(back_up(&[&old]).expect("a backup").1.service, "chat");
+    assert_eq!(back_up(&[&old]).expect("a backup").1.service, "");
     assert_eq!(back_up(&[&old, &new]).expect("a backup").1.service, "counter");
     let (stores, target) = (Stores::read(&[old, new]).expect("read"), folder.path().join("file"));
     let why = stores.back_up(|| Chat, &target).expect_err("another service").to_string();
