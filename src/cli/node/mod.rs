@@ -37,12 +37,13 @@ use runner::serve;
 /// Create a member's store (its data directory). Run this once for each member, before its first
 /// start.
 ///
-/// A store belongs to one member of one cluster and is never overwritten. Never create a new store
-/// for a member that has voted: it would forget its promises. To recover a member whose store is
-/// lost, use `indelible replace`.
+/// A store belongs to one member of one cluster and is never overwritten. To recover a member whose
+/// store is lost, use `indelible replace`.
 ///
-/// The other members do not need to be running. Most of a new store's size is its ballast; pass
-/// --ballast 0 to omit it.
+/// The other members do not need to be running yet. However, the cluster's first start needs all
+/// members, because each must confirm that the others are new. Later starts need only a majority.
+///
+/// Most of a new store's size is its ballast; pass --ballast 0 to omit it.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -56,6 +57,10 @@ pub(super) struct FormatArgs {
     /// Store directory to create. It must not exist yet
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
+    /// Let the cluster's first start succeed with only a majority of the members. Never use this
+    /// for a member that has run before: a majority of such stores forms a new, empty cluster
+    #[arg(long, env = "INDELIBLE_MAJORITY")]
+    majority: bool,
     #[command(flatten)]
     ballast: BallastArgs,
 }
@@ -73,9 +78,10 @@ pub(super) struct BallastArgs {
 
 /// Run a cluster member until SIGTERM or Ctrl-C.
 ///
-/// Start the members in any order: the cluster is available as soon as a majority of them are
-/// running. After a crash or power failure, restart the member with the same command. It recovers
-/// from its store and fetches what it missed from the other members.
+/// Start the members in any order. The first start of a cluster needs all members; afterward, the
+/// cluster is available as soon as a majority of them are running. After a crash or power failure,
+/// restart the member with the same command. It recovers from its store and fetches what it missed
+/// from the other members.
 ///
 /// A member fsyncs its write-ahead log before it acknowledges anything. Before it votes, it checks
 /// with the other members that its store was not rolled back. If the store has lost data, the
@@ -228,7 +234,11 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     }
     volume::check_inside(&args.store)?;
     let identity = Identity::of_first_store(&cluster.identity(), node);
-    Store::format(&args.store, &identity, options)?;
+    if args.majority {
+        Store::format(&args.store, &identity, options)?;
+    } else {
+        Store::format_founding(&args.store, &identity, options)?;
+    }
     tracing::info!(store = %args.store.display(), "initialized the data directory");
     Ok(())
 }

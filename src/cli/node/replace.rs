@@ -38,9 +38,8 @@ pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// `replace` waits. Members of a one- or two-member cluster cannot be replaced.
 ///
 /// The command is safe to repeat: it resumes with the store that it created, as `indelible node`
-/// does. Never use `format` for a member that has voted: an empty store has no record of its
-/// promises. If the old machine comes back, the other members reject it, and it exits with status
-/// 78. If the member is still responding, `replace` asks for confirmation. To replace a lost store
+/// does. If the old machine comes back, the other members reject it, and it exits with status 78.
+/// If the member is still responding, `replace` asks for confirmation. To replace a lost store
 /// automatically, use `indelible node --init --replace-lost`.
 ///
 /// The other members and the clients learn a new address (--address) automatically. Also update it
@@ -56,7 +55,7 @@ pub(crate) struct ReplaceArgs {
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
     /// Directory for the new store. An existing store is accepted only if an earlier `replace`
-    /// created it, or if `node --init` created it and it is still empty
+    /// created it, or if `format` or `node --init` created it and it is still waiting to vote
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Decides whether an automatically formatted store (`node --init`, `open_or_format`) may vote.
+//! Decides whether a new store (`format`, `node --init`, `open_or_format`) may vote.
 //!
 //! Such a *founding* store is either the first store of a member of a new cluster, or an empty
 //! volume in place of a store that has voted. Only the other founding members know which. The store
@@ -19,9 +19,9 @@
 //! first round, or does not answer. A removed node never ends the second round, since no member
 //! records it.
 //!
-//! Stores made by `format` or by earlier releases answer before their commit, and might not know
-//! each member. A store in the first round therefore ignores requests of the second round: if one
-//! of several wiped members is recognized, none of them votes.
+//! Stores made by `format --majority` or by earlier releases answer before their commit, and might
+//! not know each member. A store in the first round therefore ignores requests of the second round:
+//! if one of several wiped members is recognized, none of them votes.
 //!
 //! Not detected: the loss of all founding members' stores, unless a later member connects first.
 

@@ -123,7 +123,7 @@ async fn emptied() -> Result<(), Failed> {
     cluster.set_flags(&["--init", "--ballast=0"]);
     cluster.up().await?;
     cluster.send("after\n")?;
-    for creation in ["", "format --id=2 --ballast=0"] {
+    for creation in ["", "format --id=2 --ballast=0 --majority"] {
         cluster.wipe(lost)?;
         if !creation.is_empty() {
             cluster.on_store(lost, creation).run()?.success()?;

@@ -1,6 +1,7 @@
-//! Tests of `node --init`, which creates a store at the first start, and of the recovery of a
+//! Tests of the first start on a store of `format` or `node --init`, and of the recovery of a
 //! member whose volume was emptied.
 
+use std::process::Command;
 use std::time::Duration;
 
 use indelible::paxos::NodeId;
@@ -17,6 +18,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             "membership::init::an_emptied_volume_is_replaced_by_a_repeatable_command",
             one_emptied,
         ),
+        test("membership::init::two_reformatted_members_do_not_form_a_new_cluster", reformatted),
+        test("membership::init::format_majority_starts_without_all_members", majority),
         test("membership::init::only_founding_members_get_a_store", refused),
     ]
 }
@@ -120,5 +123,52 @@ async fn refused() -> Result<(), Failed> {
     replace_file(cluster.cluster_file(), format!("configuration = 2\n{file}"))?;
     cluster.node(NodeId(0), "--init").run_async().await?.fails(CONFIG, "indelible replace ID")?;
     assert!(!cluster.store(NodeId(0)).exists() && !cluster.store(NodeId(3)).exists());
+    Ok(())
+}
+
+fn format(cluster: &TestCluster, node: NodeId) -> Command {
+    cluster.on_store(node, &format!("format --id={} --ballast=0", node.0))
+}
+
+/// Fails if stores of `format` vote before all members have answered, if a later start needs all
+/// members, or if the member that kept its store is the one that is locked out.
+async fn reformatted() -> Result<(), Failed> {
+    let mut cluster = TestCluster::without_stores(&[])?;
+    let two = &ALL[..2];
+    for node in ALL {
+        format(&cluster, node).run()?.success()?;
+    }
+    cluster.up().await?;
+    cluster.wait_for_id().await?;
+    cluster.kill_all(&ALL);
+    cluster.restart(&ALL[1..]).await?;
+    cluster.send("kept\n")?;
+
+    cluster.kill_all(&ALL);
+    for node in two {
+        cluster.wipe(*node)?;
+        format(&cluster, *node).run()?.success()?;
+    }
+    wait_for_node_2(&mut cluster, two).await?;
+    cluster.start(NodeId(2))?;
+    for node in two {
+        is_refused(&mut cluster, *node).await?;
+    }
+    assert!(cluster.is_alive(NodeId(2)));
+    Ok(())
+}
+
+/// Fails if the flag or its variable is ignored, or if the last member cannot start later.
+async fn majority() -> Result<(), Failed> {
+    let mut cluster = TestCluster::without_stores(&[])?;
+    format(&cluster, ALL[0]).arg("--majority").run()?.success()?;
+    for node in &ALL[1..] {
+        format(&cluster, *node).env("INDELIBLE_MAJORITY", "1").run()?.success()?;
+    }
+    cluster.restart(&ALL[..2]).await?;
+    cluster.send("early\n")?;
+    cluster.up().await?;
+    cluster.kill(ALL[0]);
+    assert!(cluster.send("late\n")?.contains("early"));
     Ok(())
 }

@@ -269,8 +269,8 @@ async fn keeps_store(cluster: &mut TestCluster, status: i32) -> Result<String, F
     Ok(line)
 }
 
-/// Fails if a second process takes the place of a running member, or if a store of `format` is
-/// overwritten.
+/// Fails if a second process takes the place of a running member, or if a store of
+/// `format --majority` is overwritten.
 async fn other_stores() -> Result<(), Failed> {
     let (mut cluster, _http) = running().await?;
     cluster.node(VICTIM, "--replace-lost").run_async().await?.fails(USAGE, "--init")?;
@@ -286,7 +286,11 @@ async fn other_stores() -> Result<(), Failed> {
     drop(second);
 
     cluster.wipe(VICTIM)?;
-    cluster.on_store(VICTIM, "format --id=1 --ballast=0").run_async().await?.success()?;
+    cluster
+        .on_store(VICTIM, "format --id=1 --ballast=0 --majority")
+        .run_async()
+        .await?
+        .success()?;
     keeps_store(&mut cluster, CONFIG).await.map(drop)
 }
 

@@ -79,7 +79,7 @@ async fn full() -> Result<(), Failed> {
         TestCluster::new(Options { data: disk.path().into(), ..options(1) }, |it| it)?;
     cluster.wipe(NODE)?;
     cluster
-        .on_store(NODE, &format!("format --id=0 --ballast={}", ballast << 20))
+        .on_store(NODE, &format!("format --id=0 --majority --ballast={}", ballast << 20))
         .run()?
         .success()?;
     let mut messages = Messages::default();

@@ -34,7 +34,7 @@ impl SmallDisk {
             cluster.wipe(node)?;
             std::os::unix::fs::symlink(disk.path(), cluster.store(node))?;
             cluster
-                .on_store(node, &format!("format --id={} --ballast=0", node.0))
+                .on_store(node, &format!("format --id={} --ballast=0 --majority", node.0))
                 .run()?
                 .success()?;
             disks.push(disk);

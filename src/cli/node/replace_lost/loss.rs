@@ -47,7 +47,7 @@ impl Loss {
         options: Options,
     ) -> Result<Loss, Failure> {
         let server::Error::Node(error) = error else { return Err(error.into()) };
-        // An empty store of `format` is refused in the same way, but is never overwritten.
+        // An empty store of `format --majority` is refused too, but is never overwritten.
         if let node::Error::Unadmitted { by, .. } = error
             && let Some(identity) = Store::founding_identity(own.store)
         {

@@ -360,7 +360,9 @@ impl TestCluster {
         self.kill_all(&nodes);
         for node in nodes {
             self.wipe(node)?;
-            self.on_store(node, &format!("format --id={} --ballast=0", node.0)).run()?.success()?;
+            self.on_store(node, &format!("format --id={} --ballast=0 --majority", node.0))
+                .run()?
+                .success()?;
         }
         self.up().await
     }
