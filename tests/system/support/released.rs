@@ -67,11 +67,6 @@ pub(crate) fn since(version: &str) -> &'static [Release] {
     &all()[at.unwrap_or_else(|| panic!("{version} is not in the table of releases"))..]
 }
 
-/// Returns the release with this version, such as `0.3.0`.
-pub(crate) fn release(version: &str) -> &'static Release {
-    &since(version)[0]
-}
-
 /// Returns the previous release, from which a rolling upgrade starts.
 pub(crate) fn newest() -> &'static Release {
     all().last().expect("the table has rows")
