@@ -20,8 +20,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{NodeId, Slot};
-use indelible::tools::local::LocalCluster;
 use support::{Outcome, TIMEOUT, follower, number_after};
 
 /// The program's allocator, so that these clients cost as much as those of `chat --batch`.

@@ -20,8 +20,9 @@ use std::hint::black_box;
 use std::process::{Command, ExitCode};
 
 use cluster::{COMMAND_BYTES, Cluster};
-use indelible::paxos::{Envelope, Wal};
-use indelible::wire::frame;
+use indelible::internals::paxos::Envelope;
+use indelible::internals::wire::frame;
+use indelible::paxos::Wal;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
 

@@ -31,12 +31,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use indelible::client::Probe;
+use indelible::internals::tools::backup;
+use indelible::internals::tools::local::{Ports, tied};
 use indelible::storage::wal;
-use indelible::tools::backup;
-use indelible::tools::local::ports::Ports;
-use indelible::tools::local::tied;
-use indelible::wire::client::{NodeStatus, Role};
-use indelible::{Client, Cluster, NodeId, Slot, Storage, rsm, server};
+use indelible::{Client, Cluster, NodeId, NodeStatus, Role, Slot, Storage, rsm, server};
 use support::{Outcome, TIMEOUT};
 use tokio::time::{sleep, timeout};
 
@@ -282,7 +280,7 @@ impl Bench {
         let peak = peak_mb("self")?;
 
         let (file, began) = (self.folder.path().join("stores.backup"), Instant::now());
-        backup::Stores::read(&stores)?.back_up(example::Kv::default, &file)?;
+        indelible::tools::backup::Stores::read(&stores)?.back_up(example::Kv::default, &file)?;
         let seconds = began.elapsed().as_secs_f64();
         println!("| backup of stores | {seconds:.1} | {} | see restore |", peak_mb("self")?);
         self.time_restore("recovered", &file).await?;

@@ -15,8 +15,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::NodeId;
-use indelible::tools::local::LocalCluster;
 use support::writers::Writers;
 use support::{Outcome, TIMEOUT, number_after};
 use tokio::time::sleep;

@@ -26,9 +26,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use indelible::client::{Client, Probe};
+use indelible::internals::tools::local::{LocalCluster, Ports};
 use indelible::paxos::NodeId;
-use indelible::tools::local::LocalCluster;
-use indelible::tools::local::ports::Ports;
 use support::{Outcome, TIMEOUT};
 use throttle::Throttle;
 

@@ -21,8 +21,8 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use indelible::client::Probe;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{NodeId, Slot};
-use indelible::tools::local::LocalCluster;
 use support::writers::Writers;
 use support::{Outcome, TIMEOUT, number_after};
 use tokio::time::sleep;

@@ -1,6 +1,6 @@
 //! The program `indelible`. All its code is in the library.
 
-use indelible::cli::{self, Allocator};
+use indelible::internals::cli::{self, Allocator};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = cli::ALLOCATOR;

@@ -5,7 +5,7 @@
 //! client next to the leader. The layouts are in `src/services/all/topics.rs`.
 
 use bytes::Bytes;
-use indelible::wire::codec;
+use indelible::internals::wire::codec;
 use serde::Deserialize;
 
 use super::Outcome;

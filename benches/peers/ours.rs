@@ -5,17 +5,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use indelible::Cluster;
 use indelible::client::{Probe, new_id};
-use indelible::cluster::Access;
+use indelible::internals::cluster::Access;
+use indelible::internals::net::session_id;
+use indelible::internals::paxos::{Request, RequestNumber};
+use indelible::internals::wire::Outcome::Applied;
+use indelible::internals::wire::{FromNode, Greeting, Hello, Introduction, ToNode, frame, hello};
 use indelible::net::tls::{self, Mode, Tls};
-use indelible::paxos::{ClientId, NodeId, Request, RequestNumber};
+use indelible::paxos::{ClientId, NodeId};
 use indelible::services::kv::KvClient;
-use indelible::wire::client::Outcome::Applied;
-use indelible::wire::client::{FromNode, NodeStatus, Role, ToNode};
-use indelible::wire::frame;
-use indelible::wire::hello::{self, Greeting, Hello};
-use indelible::wire::introduction::Introduction;
+use indelible::{Cluster, NodeStatus, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::load::{Reader, Session};
@@ -132,7 +131,7 @@ impl Ours {
     pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
         let stream = BufReader::new(self.dialer.connect(self.links.own[leader]).await?);
         let cluster = self.cluster.identity();
-        let client = tls::session_id(&cluster, new_id());
+        let client = session_id(&cluster, new_id());
         let hello = Hello::new(&cluster, hello::Caller::Client { client });
         let mut caller = Caller { stream, leader: NodeId(leader as u16), client, last: 0 };
         caller.send(frame::framed(&hello)).await?;

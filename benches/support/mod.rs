@@ -10,11 +10,12 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use indelible::client::Client;
+use indelible::internals::services::chat::Message;
+use indelible::internals::storage::Identity;
+use indelible::internals::tools::load::{Amount, Load, Work};
+use indelible::internals::tools::local::{LocalCluster, Options};
 use indelible::paxos::{Incarnation, NodeId};
-use indelible::services::chat::Message;
-use indelible::storage::wal::{self, Identity, Store};
-use indelible::tools::load::{Amount, Load, Work};
-use indelible::tools::local::{LocalCluster, Options};
+use indelible::storage::wal::{self, Store};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use indelible::client::Client;
-use indelible::tools::local::LocalCluster;
+use indelible::internals::tools::local::LocalCluster;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

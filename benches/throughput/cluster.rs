@@ -4,11 +4,10 @@ use std::collections::VecDeque;
 use std::hint::black_box;
 
 use bytes::Bytes;
-use indelible::paxos::doubles::NullWal;
-use indelible::paxos::{
-    AcceptorState, ClientId, Config, Envelope, Incarnation, Input, NodeId, Persister, Replica,
-    Request, RequestNumber, Slot, Timing,
+use indelible::internals::paxos::{
+    Envelope, Input, NullWal, Persister, Replica, Request, RequestNumber, Timing,
 };
+use indelible::paxos::{AcceptorState, ClientId, Config, Incarnation, NodeId, Slot};
 
 const MEMBERS: u16 = 3;
 const LEADER: NodeId = NodeId(0);

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::Write;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
+use indelible::internals::storage::CommitMode;
 use indelible::paxos::{AcceptorState, Record, Slot, Wal};
-use indelible::storage::wal::CommitMode;
 
 use crate::cluster::COMMAND_BYTES;
 use crate::records::{accepted, ballot};

@@ -3,8 +3,6 @@
 //! All members are queried concurrently, so any number of dead members costs only one timeout.
 //! The answers are all of one cluster, which `identity` chooses first.
 
-#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the library needs only a part"))]
-
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};

@@ -32,6 +32,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// [`LOG_BYTES`](super::LOG_BYTES), or unlimited without snapshots. Call it before the first
     /// event, and with the same value on all nodes, so that they take their snapshots at the same
     /// slots.
+    #[cfg(test)]
     pub fn keep_log_within(&mut self, log_bytes: u64) {
         self.compaction.limit_log(log_bytes);
         let archive = self.executor.archive();

@@ -15,7 +15,7 @@ pub(crate) struct Settings {
     /// The stored state of the cluster's id. `None` for a store that could not keep one: it would
     /// forget the id at a restart, so it takes no part in the agreement.
     pub(crate) cluster_id: Option<IdState>,
-    /// See [`Node::keep_log_within`](super::Node::keep_log_within). `None` is the default.
+    /// The maximum size of the commands in the log, in bytes. `None` is the default.
     pub(crate) log_bytes: Option<u64>,
     /// The size up to which a snapshot is taken whenever it is due.
     pub(crate) small_snapshot_bytes: u64,

@@ -117,6 +117,7 @@ impl Default for Limits {
 impl Config {
     /// The configuration of a member with the default limits, in a cluster without witnesses.
     #[must_use]
+    #[doc(hidden)]
     pub fn new(node: NodeId, incarnation: Incarnation, members: u16, timing: Timing) -> Config {
         Config {
             node,
@@ -136,7 +137,7 @@ impl Config {
 
     /// Returns this configuration with the newest members in `state`.
     #[must_use]
-    pub fn with_members_of(mut self, state: &AcceptorState) -> Config {
+    pub(crate) fn with_members_of(mut self, state: &AcceptorState) -> Config {
         if let Some((since, members)) = state.members() {
             self.change(since, members);
         }
@@ -162,26 +163,26 @@ impl Config {
 
     /// The number of the current configuration; 0 if the members have never changed.
     #[must_use]
-    pub fn configuration(&self) -> u32 {
+    pub(crate) fn configuration(&self) -> u32 {
         self.changed.as_ref().map_or(0, |changed| changed.members.number)
     }
 
     /// The first slot that the current members decide.
     #[must_use]
-    pub fn since(&self) -> Slot {
+    pub(crate) fn since(&self) -> Slot {
         self.changed.as_ref().map_or(Slot(0), |changed| changed.since)
     }
 
     /// The current members and learners.
     #[must_use]
-    pub fn present(&self) -> Members {
+    pub(crate) fn present(&self) -> Members {
         let changed = self.changed.as_ref().map(|changed| changed.members.clone());
         changed.unwrap_or_else(|| Members::first(self))
     }
 
     /// Whether a node is a member, and so its votes count.
     #[must_use]
-    pub fn is_member(&self, node: NodeId) -> bool {
+    pub(crate) fn is_member(&self, node: NodeId) -> bool {
         match &self.changed {
             None => node.0 < self.members,
             Some(changed) => changed.voters.binary_search(&node).is_ok(),
@@ -190,7 +191,7 @@ impl Config {
 
     /// Whether a node was a member or a learner and has been removed.
     #[must_use]
-    pub fn has_removed(&self, node: NodeId) -> bool {
+    pub(crate) fn has_removed(&self, node: NodeId) -> bool {
         self.changed.as_ref().is_some_and(|changed| changed.members.has_removed(node))
     }
 
@@ -203,7 +204,7 @@ impl Config {
 
     /// Whether a node follows the log without a vote, until it becomes a member.
     #[must_use]
-    pub fn is_learner(&self, node: NodeId) -> bool {
+    pub(crate) fn is_learner(&self, node: NodeId) -> bool {
         let member = self.changed.as_ref().and_then(|changed| changed.members.member(node));
         member.is_some_and(|member| !member.votes)
     }
@@ -237,7 +238,7 @@ impl Config {
 
     /// The number of members in a majority.
     #[must_use]
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         usize::from(self.members) / 2 + 1
     }
 
@@ -248,38 +249,38 @@ impl Config {
 
     /// The number of members that run a state machine: all except the witnesses.
     #[must_use]
-    pub fn replicas(&self) -> usize {
+    pub(crate) fn replicas(&self) -> usize {
         self.nodes().filter(|node| !self.witnesses.contains(node)).count()
     }
 
     /// The number of nodes in a majority of the members that run a state machine.
     #[must_use]
-    pub fn majority_of_replicas(&self) -> usize {
+    pub(crate) fn majority_of_replicas(&self) -> usize {
         self.replicas() / 2 + 1
     }
 
     /// All members, this node included.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
         let changed = self.changed.clone();
         (0..self.members).map(move |place| member_at(changed.as_deref(), place))
     }
 
     /// All members except this node.
-    pub fn peers(&self) -> impl Iterator<Item = NodeId> + use<> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> + use<> {
         let me = self.node;
         self.nodes().filter(move |node| *node != me)
     }
 
     /// Whether this member votes but never leads.
     #[must_use]
-    pub fn is_witness(&self) -> bool {
+    pub(crate) fn is_witness(&self) -> bool {
         self.witnesses.contains(&self.node)
     }
 
     /// This node's place in the election order after the leader `owner`; 1 means next. Witnesses do
     /// not count. Without an owner, the order starts at the first node.
     #[must_use]
-    pub fn ring_distance(&self, owner: Option<NodeId>) -> u64 {
+    pub(crate) fn ring_distance(&self, owner: Option<NodeId>) -> u64 {
         // A program can list no members, and its node then never leads.
         if self.members == 0 {
             return 1;

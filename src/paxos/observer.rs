@@ -48,12 +48,6 @@ impl Observer for () {
 pub struct Listener(Vec<Box<dyn Observer + Send>>);
 
 impl Listener {
-    /// Wraps an observer.
-    #[must_use]
-    pub fn new(observer: Box<dyn Observer + Send>) -> Listener {
-        Listener(vec![observer])
-    }
-
     /// Adds an observer. Observers receive each event in the order in which they were added.
     pub fn add(&mut self, observer: Box<dyn Observer + Send>) {
         self.0.push(observer);

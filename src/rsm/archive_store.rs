@@ -10,7 +10,7 @@
 //! appended.
 //!
 //! ```
-//! use indelible::{paxos::Slot, rsm::*};
+//! use indelible::{Slot, internals::rsm::MemoryArchive, rsm::*};
 //!
 //! # fn main() -> Result<(), ArchiveError> {
 //! let mut store = MemoryArchive::default();
@@ -40,7 +40,7 @@ use super::repair::Repairer;
 use super::snapshot_bytes::{SnapshotBytes, Spool, WriteSnapshot};
 use crate::paxos::{Command, Slot};
 
-#[cfg(feature = "sim")]
+#[cfg(test)]
 pub mod contract;
 pub mod memory;
 

@@ -6,6 +6,8 @@
 // The crate that uses the macro need not depend on `bytes`.
 pub use bytes::Bytes;
 
+pub use super::limits::Shortage;
+
 /// Forwards the methods of [`StateMachine`](crate::rsm::StateMachine) to a wrapped machine,
 /// including those that later releases add.
 ///
@@ -194,7 +196,7 @@ macro_rules! __forward_methods {
                 &$self,
                 session: $crate::paxos::ClientId,
                 command: &[u8],
-            ) -> Option<$crate::rsm::Shortage> {
+            ) -> Option<$crate::rsm::forward::Shortage> {
                 $crate::rsm::StateMachine::shortage($inner, session, command)
             }
         }}

@@ -8,8 +8,6 @@
 //! service. Such a cluster differs only in the name from [`StateMachine::service`], which nodes
 //! report and stores record.
 
-#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "most columns serve the program"))]
-
 use super::all::{self, All};
 use super::chat::{self, Chat, Message};
 use super::hosted::BoxedMachine;

@@ -18,6 +18,7 @@ use super::{forks, twins};
 ///
 /// Panics if an invariant breaks, or if the cluster does not recover after the faults stop.
 #[must_use]
+#[cfg(test)]
 pub fn run(seed: u64) -> Report {
     run_traced(seed, Scenario::draw(seed, None), Sinks::default())
 }
@@ -28,16 +29,17 @@ pub fn run(seed: u64) -> Report {
 ///
 /// Panics like [`run`].
 #[must_use]
+#[cfg(test)]
 pub fn run_in(seed: u64, scenario: Scenario) -> Report {
     run_world(&mut World::new(seed, scenario, Sinks::default()))
 }
 
-/// Like [`run_in`], and reports every event to `sinks`. Also makes the seed's second run, if any,
-/// and reports its faults only if it fails.
+/// Runs the simulation under this scenario, and reports every event to `sinks`. Also makes the
+/// seed's second run, if any, and reports its faults only if it fails.
 ///
 /// # Panics
 ///
-/// Panics like [`run`].
+/// Panics if an invariant breaks, or if the cluster does not recover after the faults stop.
 #[must_use]
 pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
     run_seed(seed, scenario, sinks).0
@@ -146,8 +148,8 @@ impl Total {
     }
 }
 
-/// Runs these seeds, each under its own scenario, until a run fails or `go_on` returns false.
-/// Catches a failing run's panic. Silence the panic hook first to keep the message off stderr.
+/// Like [`run_many_counting`], without the pairs.
+#[cfg(test)]
 pub fn run_many(
     seeds: impl IntoIterator<Item = u64>,
     members: Option<u16>,
@@ -156,7 +158,9 @@ pub fn run_many(
     run_many_counting(seeds, members, &mut Pairs::default(), go_on)
 }
 
-/// Like [`run_many`], and adds the effects of each successful run to `pairs`.
+/// Runs these seeds, each under its own scenario, until a run fails or `go_on` returns false. Adds
+/// the effects of each successful run to `pairs`. Catches a failing run's panic. Silence the panic
+/// hook first to keep the message off stderr.
 pub(crate) fn run_many_counting(
     seeds: impl IntoIterator<Item = u64>,
     members: Option<u16>,

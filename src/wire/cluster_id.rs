@@ -174,7 +174,6 @@ impl Affiliation {
     }
 
     /// Names the cluster for a message, such as `the cluster with id 4f..`.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the CLI lists clusters"))]
     pub(crate) fn describe(&self) -> String {
         match self.id.settled() {
             Some(id) => format!("the cluster with ID {id}"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use indelible::apps::replay::{Cell, Contents, Moment, What};
+use indelible::internals::apps::replay::{Cell, Contents, Moment, What};
 
 /// The state that the page shows after a run.
 #[derive(Debug, Default)]

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 
 use goldenscript::generate;
 use grid::Grid;
-use indelible::apps::replay::book::{self, BOOK};
-use indelible::apps::replay::{Moment, Script, What};
+use indelible::internals::apps::replay::book::{self, BOOK};
+use indelible::internals::apps::replay::{Moment, Script, What};
 
 #[test]
 fn the_scripts() {

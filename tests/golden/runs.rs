@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use indelible::apps::replay::from_sim::SimRecorder;
-use indelible::apps::replay::{Cell, Contents};
+use indelible::internals::apps::replay::from_sim::SimRecorder;
+use indelible::internals::apps::replay::{Cell, Contents};
+use indelible::internals::sim::{self, Observation, Scenario};
 use indelible::paxos::NodeId;
-use indelible::sim::{self, Observation, Scenario};
 
 use crate::grid::Grid;
 

@@ -65,6 +65,17 @@ fn unsafe_has_one_home() {
 }
 
 #[test]
+fn only_methods_are_hidden() {
+    breaks("hidden", "rsm/mod.rs", "#[doc(hidden)]\npub mod executor;");
+    keeps("hidden", "lib.rs", "#[doc(hidden)]\npub mod internals;");
+    keeps(
+        "hidden",
+        "cluster.rs",
+        "impl Cluster {\n    #[doc(hidden)]\n    pub fn identity() {}\n}",
+    );
+}
+
+#[test]
 fn only_disk_syncs() {
     breaks("syncs", "storage/wal/log.rs", "file.sync_data()?;");
     breaks("syncs", "rsm/archive.rs", "File::sync_all(&file)");

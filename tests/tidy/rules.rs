@@ -24,7 +24,7 @@ pub(crate) struct Violation {
 /// A rule with its name.
 pub(crate) type Rule = (&'static str, fn(&File) -> Vec<Violation>);
 
-pub(crate) const RULES: [Rule; 10] = [
+pub(crate) const RULES: [Rule; 11] = [
     ("layers", layers),
     ("owners", owners),
     ("unsafe", unsafe_code),
@@ -35,6 +35,7 @@ pub(crate) const RULES: [Rule; 10] = [
     ("log target", log_target),
     ("unfinished", unfinished),
     ("shape", shape),
+    ("hidden", hidden),
 ];
 
 /// The layer of each top module, and of the modules within those that have layers of their own. A
@@ -206,6 +207,20 @@ fn may_import(file: &File, target: &[&str]) -> bool {
             _ => true,
         },
     }
+}
+
+/// Keeps public items from being merely hidden. Only methods may be, because `internals` cannot
+/// export a method on its own. The macro in `rsm/forward.rs` needs its helpers to be public.
+fn hidden(file: &File) -> Vec<Violation> {
+    if file.name == "rsm/forward.rs" {
+        return Vec::new();
+    }
+    let lines: Vec<&str> = file.source.lines().collect();
+    let is_exempt = |item: &str| ["pub mod internals;", "pub mod forward;"].contains(&item);
+    let hides_an_item = |pair: &[&str]| pair[0] == "#[doc(hidden)]" && !is_exempt(pair[1]);
+    let why = "make the item private, and export it from `internals` if a test needs it";
+    let found = (1..).zip(lines.windows(2)).filter(|(_, pair)| hides_an_item(pair));
+    found.map(|(line, _)| wrong(line, why)).collect()
 }
 
 /// Restricts some crates to a single module or file.

@@ -175,16 +175,6 @@ impl Recorder {
         self.steps.add_sentence(sentence);
     }
 
-    /// Records, for each node, the peers that it cannot reach.
-    pub fn cut(&mut self, us: u64, unreachable: Vec<Vec<NodeId>>, sentence: String) {
-        let t = self.begin_step(us);
-        for (node, others) in (0..).map(NodeId).zip(unreachable) {
-            self.push(t, node, What::Cut(others.clone()));
-            self.node(node).cut = others;
-        }
-        self.steps.add_sentence(sentence);
-    }
-
     /// Adds a step that consists only of this sentence.
     pub fn add_sentence(&mut self, us: u64, sentence: String) {
         self.begin_step(us);

@@ -1,6 +1,5 @@
 //! A web server for one page: static files embedded in the program, and a WebSocket for each tab.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -71,26 +70,6 @@ pub fn files(files: &[File]) -> Router {
         };
         routes.route(path, get(send))
     })
-}
-
-/// Serves `routes` and a WebSocket at [`SOCKET`] until `ending` is cancelled. Runs `on_tab` for
-/// each tab that connects, and waits for these tasks at the end, for a short time.
-///
-/// # Errors
-///
-/// None at present: a connection that cannot be accepted is logged.
-pub async fn serve<F>(
-    listener: TcpListener,
-    guard: Guard,
-    routes: Router,
-    ending: CancellationToken,
-    on_tab: impl Fn(Tab) -> F + Clone + Send + Sync + 'static,
-) -> io::Result<()>
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    serve_tabs(listener, guard, routes, ending, 64 << 20, move |tab, _| on_tab(tab)).await;
-    Ok(())
 }
 
 /// Like [`serve`], but also passes each tab's request headers to `on_tab`. `unsent_bytes_max`

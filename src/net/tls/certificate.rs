@@ -97,7 +97,6 @@ pub fn date(at: SystemTime) -> String {
 }
 
 /// Returns "expires on DATE", or "expired on DATE" if that time has passed.
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the CLI reports both cases"))]
 pub(crate) fn describe_expiry(expiry: SystemTime, now: SystemTime) -> String {
     let verb = if expiry < now { "expired" } else { "expires" };
     format!("{verb} on {}", date(expiry))

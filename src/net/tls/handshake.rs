@@ -55,7 +55,7 @@ pub enum Failed {
 }
 
 /// Connects to HOST:PORT, with TLS if there is a certificate. The caller must still compare the
-/// other end's certificate with its name ([`Tls::check_member`]).
+/// other end's certificate with its name ([`Tls::authenticate`]).
 ///
 /// # Errors
 ///

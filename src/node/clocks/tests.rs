@@ -75,7 +75,7 @@ impl TestCluster<Polls> {
     }
 
     fn has_open_poll(&self) -> bool {
-        self.nodes[&0].deadline().is_some()
+        self.nodes[&0].executor.deadline().is_some()
     }
 
     fn status(&self) -> ClockStatus {

@@ -65,7 +65,7 @@ pub struct PendingSnapshot {
 /// The settings for snapshots, trims, transfers, and state comparisons between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// The number of slots between snapshots; fewer if commands are large (see [`LOG_BYTES`]).
+    /// The number of slots between snapshots; fewer if commands are large (see `LOG_BYTES`).
     pub snapshot_slots: u64,
     /// The number of slots to keep in the log below the older snapshot, for nodes that lag.
     pub margin_slots: u64,

@@ -230,7 +230,6 @@ impl Annotation {
 }
 
 /// Any line of a trace file.
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program reads the contents"))]
 pub(crate) enum Entry {
     Line(Line),
     Annotation(Annotation),

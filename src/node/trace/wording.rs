@@ -21,7 +21,6 @@ pub(crate) fn step_down_reason(stored: &str) -> String {
 ///
 /// Only a whole label is translated. A user's text is always stored with other words, such as
 /// `NAME: TEXT` or `NAME joins`, so it never equals a label.
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the CLI reads trace files"))]
 pub(crate) fn command_label(stored: &str) -> String {
     let number_between = |prefix: &str, suffix: &str| -> Option<u64> {
         stored.strip_prefix(prefix)?.strip_suffix(suffix)?.parse().ok()
@@ -43,7 +42,6 @@ pub(crate) fn command_label(stored: &str) -> String {
 }
 
 /// Returns the message for a line of a trace file that the JSON parser rejected.
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the CLI reads trace files"))]
 pub(crate) fn invalid_line(number: impl std::fmt::Display, json_error: &str) -> String {
     // The parser sees one line at a time, so the position that it reports is not a file position.
     let cause = json_error.rsplit_once(" at line ").map_or(json_error, |(cause, _)| cause);

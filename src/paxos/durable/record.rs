@@ -116,7 +116,7 @@ pub enum Record {
 impl Record {
     /// The ballot that this record promises, if any.
     #[must_use]
-    pub fn promised(&self) -> Option<Ballot> {
+    pub(crate) fn promised(&self) -> Option<Ballot> {
         match self {
             Record::Promised(ballot) => Some(*ballot),
             Record::Accepted(run) => Some(run.ballot),
@@ -135,7 +135,7 @@ impl Record {
 
     /// The decided mark that this record sets, if any.
     #[must_use]
-    pub fn mark(&self) -> Option<Slot> {
+    pub(crate) fn mark(&self) -> Option<Slot> {
         match self {
             Record::Learned { first, commands } => Some(first.plus(commands.len() as u64)),
             Record::Decided(mark) | Record::Trimmed { mark, .. } => Some(*mark),
@@ -154,13 +154,13 @@ impl Record {
 
     /// The slot below which a `Trimmed` record drops the log; `None` for other records.
     #[must_use]
-    pub fn trimmed_below(&self) -> Option<Slot> {
+    pub(crate) fn trimmed_below(&self) -> Option<Slot> {
         if let Record::Trimmed { below, .. } = self { Some(*below) } else { None }
     }
 
     /// Whether this record changes the latest chain of accepted commands.
     #[must_use]
-    pub fn has_run(&self) -> bool {
+    pub(crate) fn has_run(&self) -> bool {
         matches!(self, Record::Accepted(_) | Record::Imported { .. })
     }
 
@@ -174,7 +174,7 @@ impl Record {
 
     /// The total number of promises and votes that this record states, if any.
     #[must_use]
-    pub fn commitments(&self) -> Option<u64> {
+    pub(crate) fn commitments(&self) -> Option<u64> {
         if let Record::Standing { pledges, .. } | Record::Lost { pledges, .. } = self {
             Some(*pledges)
         } else {
@@ -184,7 +184,7 @@ impl Record {
 
     /// Whether this record names the given store of the given peer.
     #[must_use]
-    pub fn names_store(&self, store: (NodeId, Incarnation)) -> bool {
+    pub(crate) fn names_store(&self, store: (NodeId, Incarnation)) -> bool {
         match self {
             Record::Incarnation { node, incarnation }
             | Record::Heard { node, incarnation, .. }

@@ -62,7 +62,7 @@ impl AcceptorState {
 
     /// Applies further records to this state.
     #[must_use]
-    pub fn then(mut self, records: impl IntoIterator<Item = Record>) -> AcceptorState {
+    pub(crate) fn then(mut self, records: impl IntoIterator<Item = Record>) -> AcceptorState {
         for record in records {
             self.apply(record);
         }
@@ -71,12 +71,14 @@ impl AcceptorState {
 
     /// The highest ballot promised, by a promise or a vote. This ballot only grows (A1).
     #[must_use]
+    #[doc(hidden)]
     pub fn promised(&self) -> Option<Ballot> {
         self.promised
     }
 
     /// The contiguous range of slots that this node accepted in the ballot of its latest vote.
     #[must_use]
+    #[doc(hidden)]
     pub fn chain(&self) -> Option<Chain> {
         self.chain
     }
@@ -94,13 +96,13 @@ impl AcceptorState {
 
     /// The newest known configuration, with its first slot; `None` before any reconfiguration.
     #[must_use]
-    pub fn members(&self) -> Option<(Slot, &Members)> {
+    pub(crate) fn members(&self) -> Option<(Slot, &Members)> {
         self.members.last_key_value().map(|(at, members)| (*at, members))
     }
 
     /// The configuration that decides `slot`, with its first slot; `None` for the initial members.
     #[must_use]
-    pub fn members_at(&self, slot: Slot) -> Option<(Slot, &Members)> {
+    pub(crate) fn members_at(&self, slot: Slot) -> Option<(Slot, &Members)> {
         self.members.range(..=slot).next_back().map(|(at, members)| (*at, members))
     }
 
@@ -119,6 +121,7 @@ impl AcceptorState {
 
     /// The durable decided mark. Every slot below is decided, and its value is on this disk.
     #[must_use]
+    #[doc(hidden)]
     pub fn mark(&self) -> Slot {
         self.mark
     }
@@ -126,7 +129,7 @@ impl AcceptorState {
     /// The first slot whose decided value is not on this disk. The slot is below the decided mark
     /// only if the log was damaged, in which case the missing values must be fetched again.
     #[must_use]
-    pub fn known(&self) -> Slot {
+    pub(crate) fn known(&self) -> Slot {
         let mut next = self.trimmed;
         for (slot, _) in self.votes(next) {
             // A gap below the mark is damage. Above the mark, a value is only a vote.
@@ -165,23 +168,26 @@ impl AcceptorState {
 
     /// The lowest slot that the log still holds.
     #[must_use]
+    #[doc(hidden)]
     pub fn trimmed(&self) -> Slot {
         self.trimmed
     }
 
     /// The content of a slot.
     #[must_use]
-    pub fn vote(&self, slot: Slot) -> Option<&Vote> {
+    pub(crate) fn vote(&self, slot: Slot) -> Option<&Vote> {
         self.votes.get(&slot)
     }
 
     /// The contents of all slots from `from` on, in ascending order.
+    #[doc(hidden)]
     pub fn votes(&self, from: Slot) -> impl Iterator<Item = (Slot, &Vote)> {
         self.votes.range(from..).map(|(slot, vote)| (*slot, vote))
     }
 
     /// The slot after the highest slot with any content, or the decided mark if that is higher.
     #[must_use]
+    #[doc(hidden)]
     pub fn end(&self) -> Slot {
         let held = self.votes.last_key_value().map_or(Slot(0), |(slot, _)| slot.next());
         held.max(self.mark)
@@ -193,7 +199,7 @@ impl AcceptorState {
     ///
     /// If a learnt value lies above the decided mark. A `Learned` record always raises the mark.
     #[must_use]
-    pub fn accepted(&self) -> Vec<PValue> {
+    pub(crate) fn accepted(&self) -> Vec<PValue> {
         let pvalue = |(slot, vote): (Slot, &Vote)| {
             let ballot = vote.ballot.expect("a learned value lies below the mark");
             self.is_present(ballot).then(|| PValue { ballot, slot, command: vote.command.clone() })
@@ -204,44 +210,46 @@ impl AcceptorState {
     /// The number of *commitments* that this store has made: promises, accepted runs, recovery
     /// responses, and its own recovery. The number only grows, so a lower one reveals lost records.
     #[must_use]
+    #[doc(hidden)]
     pub fn commitments(&self) -> u64 {
         self.commitments
     }
 
     /// Whether this store may vote. A store that replaces a lost one must recover first.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_fit(&self) -> bool {
         !self.is_recovering
     }
 
     /// The newest recorded store of a peer.
     #[must_use]
-    pub fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
+    pub(crate) fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
         self.peers.get(&node).map(|peer| peer.incarnation)
     }
 
     /// The newest recorded store of each peer.
     #[must_use]
-    pub fn incarnations(&self) -> Vec<(NodeId, Incarnation)> {
+    pub(crate) fn incarnations(&self) -> Vec<(NodeId, Incarnation)> {
         self.peers.iter().map(|(node, peer)| (*node, peer.incarnation)).collect()
     }
 
     /// The number of promises and votes that a peer's store reported; 0 if it was replaced.
     #[must_use]
-    pub fn heard(&self, node: NodeId, incarnation: Incarnation) -> u64 {
+    pub(crate) fn heard(&self, node: NodeId, incarnation: Incarnation) -> u64 {
         let newest = self.peers.get(&node).filter(|peer| peer.incarnation == incarnation);
         newest.map_or(0, |peer| peer.commitments)
     }
 
     /// Whether this node has recorded a recovery response to the given store of a peer.
     #[must_use]
-    pub fn has_testified(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    pub(crate) fn has_testified(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let newest = self.peers.get(&node).filter(|peer| peer.incarnation == incarnation);
         newest.is_some_and(|peer| peer.has_responded)
     }
 
     /// The peers whose addresses differ from the cluster file, with their addresses.
-    pub fn moved(&self) -> impl Iterator<Item = (NodeId, &Bytes)> {
+    pub(crate) fn moved(&self) -> impl Iterator<Item = (NodeId, &Bytes)> {
         self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.address.as_ref()?)))
     }
 
@@ -249,6 +257,7 @@ impl AcceptorState {
     /// The caller must write them in one commit, after a snapshot that covers those slots is
     /// durable. The decided mark rises to `below` if it was lower.
     #[must_use]
+    #[doc(hidden)]
     pub fn trim(&self, below: Slot) -> Vec<Record> {
         // The promise and the chain may stand only in the records that the trim removes. Without
         // them, this node could vote below its promise, or report too low a ballot to a scout.

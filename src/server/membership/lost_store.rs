@@ -24,7 +24,6 @@ pub(crate) struct Answer {
 }
 
 /// The meaning of the answers at the listed addresses.
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only messages need the details"))]
 pub(crate) enum Evidence<'a> {
     /// The cluster is known, and its present members may be asked.
     Confirmed,

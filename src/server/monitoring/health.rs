@@ -113,7 +113,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::paxos::Slot;
-    use crate::server::{Commits, Counts};
+    use crate::server::stats::{Commits, Counts};
     use crate::wire::client::NodeStatus;
 
     pub(in crate::server::monitoring) fn stats() -> Stats {

@@ -51,8 +51,6 @@
 //! At a size limit, the room refuses new items and never evicts old ones. Moderators have higher
 //! limits for names, hidden lines and open polls.
 
-#![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports, reason = "serves the program"))]
-
 pub(crate) mod client;
 pub(crate) mod deadline;
 pub(crate) mod fold;

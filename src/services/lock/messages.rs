@@ -159,15 +159,15 @@ pub struct Edge {
 pub enum Refusal {
     /// The request names no lock.
     NoNames,
-    /// The request has more than [`NAMES_MAX`] names.
+    /// The request has more than `NAMES_MAX` names.
     TooManyNames,
     /// A name is empty.
     EmptyName,
-    /// A name is longer than [`NAME_BYTES_MAX`] bytes.
+    /// A name is longer than `NAME_BYTES_MAX` bytes.
     LongName,
-    /// The label is longer than [`LABEL_BYTES_MAX`] bytes.
+    /// The label is longer than `LABEL_BYTES_MAX` bytes.
     LongLabel,
-    /// The reason is longer than [`REASON_BYTES_MAX`] bytes.
+    /// The reason is longer than `REASON_BYTES_MAX` bytes.
     LongReason,
 }
 

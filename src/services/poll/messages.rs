@@ -107,17 +107,17 @@ pub(crate) fn is_from_supervisor(command: &[u8]) -> bool {
 pub enum Refusal {
     /// The name is empty.
     EmptyName,
-    /// The name is longer than [`NAME_BYTES_MAX`] bytes.
+    /// The name is longer than `NAME_BYTES_MAX` bytes.
     LongName,
-    /// There are already [`NAMES_MAX`] joined names.
+    /// There are already `NAMES_MAX` joined names.
     TooManyNames,
     /// The question is empty.
     EmptyQuestion,
-    /// The question is longer than [`QUESTION_BYTES_MAX`] bytes.
+    /// The question is longer than `QUESTION_BYTES_MAX` bytes.
     LongQuestion,
-    /// The duration is longer than [`FOR_MS_MAX`] milliseconds.
+    /// The duration is longer than `FOR_MS_MAX` milliseconds.
     LongTime,
-    /// There are already [`UNSETTLED_MAX`] polls that are open or wait for an earlier open poll.
+    /// There are already `UNSETTLED_MAX` polls that are open or wait for an earlier open poll.
     TooManyPolls,
 }
 

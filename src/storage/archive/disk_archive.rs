@@ -82,7 +82,7 @@ impl DiskArchive {
     /// # Errors
     ///
     /// Returns the error of the disk.
-    pub fn format(store: &Path) -> Result<(), ArchiveError> {
+    pub(crate) fn format(store: &Path) -> Result<(), ArchiveError> {
         for folder in folders(store) {
             fs::create_dir_all(&folder).map_err(|error| ArchiveError::io(&folder, error))?;
         }
@@ -97,7 +97,7 @@ impl DiskArchive {
     ///
     /// Fails if a folder is missing or cannot be read or synced, or if every snapshot lacks archive
     /// entries.
-    pub fn open(store: &Path, fingerprint: u32) -> Result<DiskArchive, ArchiveError> {
+    pub(crate) fn open(store: &Path, fingerprint: u32) -> Result<DiskArchive, ArchiveError> {
         DiskArchive::open_in(Arc::new(Os), store, fingerprint, SEGMENT_BYTES)
     }
 
@@ -106,7 +106,7 @@ impl DiskArchive {
     /// # Errors
     ///
     /// Returns the disk error. All later writes then fail.
-    pub fn sync(&self) -> Result<(), ArchiveError> {
+    pub(crate) fn sync(&self) -> Result<(), ArchiveError> {
         self.write(|| {
             let mut segments = self.segments();
             let extent = segments.extent();

@@ -49,4 +49,4 @@ mod tests;
 
 pub use disk_archive::DiskArchive;
 pub(crate) use file_system::UNSYNCED_SEGMENTS_MAX;
-pub use read_only::ReadOnlyArchive;
+pub(crate) use read_only::ReadOnlyArchive;

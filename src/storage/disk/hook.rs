@@ -83,7 +83,7 @@ pub fn register(path: &Path, file: File) -> io::Result<Registration> {
 impl Registration {
     /// The number of successful syncs of the file.
     #[must_use]
-    pub fn syncs(&self) -> u64 {
+    pub(crate) fn syncs(&self) -> u64 {
         self.watched.syncs.load(Ordering::Acquire)
     }
 
@@ -92,7 +92,7 @@ impl Registration {
     /// # Errors
     ///
     /// If the disk fails. The sync must not be retried.
-    pub fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         self.watched.file.sync_data()?;
         self.watched.syncs.fetch_add(1, Ordering::AcqRel);
         Ok(())
@@ -180,7 +180,7 @@ fn set_errno(error: Errno) -> c_int {
 
 /// Exits the process after a disk failure, so that the node sends no more messages. `line` names
 /// the file, the failure and the remedy. The process exits even if `line` cannot be printed.
-pub fn fail(line: &str) -> ! {
+pub(crate) fn fail(line: &str) -> ! {
     if IS_ENDING.swap(true, Ordering::AcqRel) {
         // Several of sled's threads may fail at once. The first one reports the failure and exits.
         halt_if_failed();

@@ -5,16 +5,16 @@
 //! retried: the kernel reports it once and may have dropped the data (Rebello et al., ATC '20).
 
 pub(crate) mod access;
-pub mod ballast;
+pub(crate) mod ballast;
 pub(crate) mod failure;
 pub mod hook;
 pub(crate) mod lease;
-pub mod lock;
+pub(crate) mod lock;
 pub(crate) mod mode;
 pub(crate) mod mounts;
-pub mod presence;
-pub mod slots;
+pub(crate) mod presence;
+pub(crate) mod slots;
 pub(crate) mod space;
-pub mod stderr;
-pub mod sync;
-pub mod verdict;
+pub(crate) mod stderr;
+pub(crate) mod sync;
+pub(crate) mod verdict;

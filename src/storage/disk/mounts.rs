@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Mount<'t> {
     pub(crate) point: String,
     /// The type of the file system.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) kind: &'t str,
     pub(crate) is_read_only: bool,
     /// Whether the file system is read-only in all its mounts.

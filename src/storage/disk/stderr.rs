@@ -38,7 +38,6 @@ pub fn write(lines: &[u8]) {
 
 /// The priority of a line in the journal of systemd, as in syslog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
 pub(crate) enum Priority {
     Error = 3,
     Warning = 4,

@@ -10,13 +10,7 @@ pub struct MemoryWal {
     records: Vec<Record>,
 }
 
-impl MemoryWal {
-    /// All committed records, in order.
-    #[must_use]
-    pub fn records(&self) -> &[Record] {
-        &self.records
-    }
-}
+impl MemoryWal {}
 
 impl Wal for MemoryWal {
     type Error = Infallible;

@@ -13,7 +13,7 @@ use super::store_log::{Read, StoreLog};
 use crate::node::snapshot_codec::decode_head_prefix;
 use crate::paxos::{Digest, NodeId, Record, Slot};
 use crate::rsm::{ArchiveError, ArchiveStore, Rolling};
-use crate::services::table::{self, ServiceSpec};
+use crate::services::table::ServiceSpec;
 
 /// The contents of one store: its log, archive, state hash and snapshots.
 #[derive(Clone, Debug)]
@@ -86,8 +86,18 @@ pub enum Failed {
     },
 }
 
+/// Compares the stores of a chat cluster.
+#[cfg(test)]
+pub fn compare(
+    members: u16,
+    books: &[Book<'_>],
+    acknowledged: Vec<Acknowledged>,
+) -> Result<Proof, Failed> {
+    compare_as(crate::services::table::DEFAULT, members, books, acknowledged)
+}
+
 /// Compares the stores of a cluster with each other, and with the acknowledgements of clients.
-/// `members` is the initial size of the cluster.
+/// `members` is the initial size of the cluster, and `service` decodes its chat messages.
 ///
 /// # Errors
 ///
@@ -96,15 +106,6 @@ pub enum Failed {
 /// # Panics
 ///
 /// Panics if two stores belong to one node, or if a store belongs to no member.
-pub fn compare(
-    members: u16,
-    books: &[Book<'_>],
-    acknowledged: Vec<Acknowledged>,
-) -> Result<Proof, Failed> {
-    compare_as(table::DEFAULT, members, books, acknowledged)
-}
-
-/// Like [`compare`], but decodes chat lines in the format of `service`.
 pub(crate) fn compare_as(
     service: &ServiceSpec,
     members: u16,

@@ -264,7 +264,6 @@ impl Stores {
     }
 
     /// Looks up the stores' service among the built-in services.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "applications bring a machine"))]
     pub(crate) fn spec(&self) -> Result<&'static ServiceSpec, StoresError> {
         table::of_store(self.logs.cluster(), self.recorded_service()).map_err(|unknown| {
             StoresError::Mismatch(format!(
@@ -275,7 +274,6 @@ impl Stores {
     }
 
     /// Whether the stores are labelled as chat, but hold a request that is not a chat message.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program must guess"))]
     pub(crate) fn suggest_another_service(&self) -> bool {
         let mut requests = self.logs.commands().filter_map(Command::request);
         self.spec().is_ok_and(|spec| spec.name == Service::Chat.name())

@@ -6,9 +6,9 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use indelible::internals::tools::local::Options;
+use indelible::internals::wire::Order;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Options;
-use indelible::wire::client::Order;
 use libtest_mimic::Failed;
 use rustix::process::Signal;
 use serde_json::Value;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 use serde_json::Value;
 use socket2::{SockFilter, SockRef};

@@ -7,8 +7,8 @@ use std::fs::{self, File};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use indelible::internals::net::raise_file_limit;
 use indelible::paxos::NodeId;
-use indelible::server::raise_file_limit;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value;
 use tokio::time::sleep;

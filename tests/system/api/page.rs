@@ -3,7 +3,7 @@
 use std::fs;
 
 use futures_util::{SinkExt, StreamExt};
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use tokio::time::timeout;

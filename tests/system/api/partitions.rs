@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::time::Duration;
 
+use indelible::internals::tools::local::Options;
+use indelible::internals::wire::Order;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Options;
-use indelible::wire::client::Order;
 use libtest_mimic::Failed;
 use serde_json::json;
 use tokio::time::timeout;

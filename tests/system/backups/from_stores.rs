@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use indelible::cluster::Service;
-use indelible::services::chat::Message;
+use indelible::internals::services::chat::Message;
+use indelible::internals::tools::backup::Reader;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::Ports;
 use indelible::services::lock::client::{LockClient, Terms};
-use indelible::tools::backup::Reader;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::ports::Ports;
 use indelible::{Cluster, NodeId};
 use libtest_mimic::{Failed, Trial};
 

@@ -10,11 +10,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
-use indelible::apps::demo::proof;
 use indelible::cluster::Service;
+use indelible::internals::apps::demo::proof;
+use indelible::internals::tools::load::Storm;
 use indelible::paxos::{NodeId, Slot};
 use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
-use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, DISK, EXISTS, USAGE};

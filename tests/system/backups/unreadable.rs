@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use indelible::rsm::{Snapshot, SnapshotStore};
+use indelible::internals::rsm::Snapshot;
+use indelible::internals::wire::codec;
+use indelible::rsm::SnapshotStore;
 use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
-use indelible::wire::codec;
 use indelible::{Archive, Context, NodeId, StateMachine, Storage, server};
 use libtest_mimic::Failed;
 use tokio::time::timeout;

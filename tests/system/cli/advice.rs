@@ -6,10 +6,9 @@
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
-use indelible::node::Error;
+use indelible::NodeError as Error;
+use indelible::internals::tools::local::{LocalCluster, Ports};
 use indelible::paxos::NodeId;
-use indelible::tools::local::LocalCluster;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::{ChatWriter, PACE};

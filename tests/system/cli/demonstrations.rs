@@ -13,8 +13,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use indelible::storage::disk::lock::Lock;
-use indelible::tools::local::ports::Ports;
+use indelible::internals::storage::Lock;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process_group};
 

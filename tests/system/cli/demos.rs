@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use indelible::apps::demo::{self, Error, kill};
+use indelible::internals::apps::demo;
+use indelible::internals::apps::demo::{Error, kill};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -11,9 +11,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::{Options, Ports};
 use indelible::paxos::NodeId;
-use indelible::tools::local::Options;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::Semaphore;
 

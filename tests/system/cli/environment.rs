@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{MISSING, UNAVAILABLE, USAGE};

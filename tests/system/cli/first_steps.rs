@@ -5,8 +5,8 @@ use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::process::Stdio;
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -11,8 +11,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
+use indelible::internals::tools::local::{Driven, Options};
 use indelible::paxos::NodeId;
-use indelible::tools::local::{Driven, Options};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -4,8 +4,8 @@ use std::fs;
 
 use indelible::client::{self, Client};
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::api::http_client::ApiGateway;

@@ -8,9 +8,9 @@
 //! stops without a message, or if a restarted node trusts a wrong snapshot.
 
 use indelible::cluster::Service;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::Options;
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::final_checks::{more, prove};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use indelible::client::Client;
 use indelible::cluster::Cluster;
-use indelible::services::chat::Message;
+use indelible::internals::services::chat::Message;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::timeout;
 

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use indelible::cluster::ELECTION_DEFAULT;
+use indelible::NodeStatus;
+use indelible::internals::cluster::ELECTION_DEFAULT;
+use indelible::internals::tools::load::Storm;
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::Storm;
-use indelible::wire::client::NodeStatus;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;
 

@@ -11,8 +11,8 @@
 
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::load::Storm;
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{TIMEOUT, TestCluster, final_checks, scale, test};

@@ -11,9 +11,9 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{TIMEOUT, TestCluster, final_checks, scale, test};

@@ -10,12 +10,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use indelible::NodeStatus;
 use indelible::client::{Client, Ticket};
 use indelible::cluster::Service;
+use indelible::internals::services::chat::Message;
+use indelible::internals::wire::Loss;
 use indelible::paxos::{ClientId, NodeId, Slot};
-use indelible::services::chat::Message;
-use indelible::wire::client::NodeStatus;
-use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::all_show;

@@ -9,8 +9,8 @@
 //! - loss: a leader never resends a run;
 //! - recovery: acceptances are not recorded, or a restarted node starts its log file anew.
 
-use indelible::apps::demo;
-use indelible::apps::demo::views::{Loopback, Options, Step, play};
+use indelible::internals::apps::demo;
+use indelible::internals::apps::demo::views::{Loopback, Options, Step, play};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{PROGRAM, Run, data, entries, exit, indelible, scale, test};

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use indelible::client::Client;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{ClientId, NodeId, Slot};
-use indelible::tools::local::LocalCluster;
-use indelible::wire::client::{NodeStatus, Role};
+use indelible::{NodeStatus, Role};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::{self, ChatWriter};

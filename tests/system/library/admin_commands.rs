@@ -6,7 +6,7 @@ use std::future::pending;
 use std::process::Command;
 
 use indelible::cluster::Service;
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 use tokio::task::{JoinHandle, spawn_local};

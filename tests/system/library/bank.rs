@@ -3,7 +3,7 @@
 use std::fs;
 use std::future::pending;
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use indelible::{Client, Cluster, NodeId};
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::mpsc;

@@ -12,13 +12,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use indelible::node::Pace;
+use indelible::internals::tools::local::tied;
 use indelible::paxos::Incarnation;
 use indelible::rsm::FrozenState;
 use indelible::storage::wal;
-use indelible::tools::local::tied;
-use indelible::wire::client::NodeStatus;
-use indelible::{Archive, Client, Cluster, Context, NodeId, Slot, StateMachine, Storage, server};
+use indelible::{
+    Archive, Client, Cluster, Context, NodeId, NodeStatus, Pace, Slot, StateMachine, Storage,
+    server,
+};
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -79,7 +80,9 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     certificates::install_own(&cluster, Path::new(file))?;
     let storage = Storage::open_or_format(Path::new(folder), &cluster, NodeId(id.parse()?))?;
     let options = server::Options { pace: PACE, ..server::Options::of(&storage) };
-    Ok(server::run(&cluster, options, storage, Kv::default(), std::future::pending()).await?)
+    Ok(indelible::Server::new(&cluster, options)
+        .run(storage, Kv::default(), std::future::pending())
+        .await?)
 }
 
 /// Fails if the example's replies or snapshots differ from those of the previous release, if it cannot

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::client::Probe;
+use indelible::internals::tools::local::Ports;
 use indelible::net::tls::{self, Mode, Tls};
 use indelible::storage::wal;
 use indelible::tools::backup;
-use indelible::tools::local::ports::Ports;
-use indelible::{Archive, Client, Cluster, Context, NodeId, Reply, Slot, StateMachine};
-use indelible::{Storage, server};
+use indelible::{
+    Archive, Client, Cluster, Context, NodeId, Reply, Slot, StateMachine, Storage, server,
+};
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_local};

@@ -1,7 +1,7 @@
 //! Tests of the statistics that a member publishes to a `Meter`.
 
+use indelible::internals::tools::local::Ports;
 use indelible::server::{Meter, Options};
-use indelible::tools::local::ports::Ports;
 use indelible::{Cluster, NodeId, Role, Server, Storage};
 use libtest_mimic::{Failed, Trial};
 

@@ -9,14 +9,17 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use indelible::node::Pace;
+use indelible::internals::services::chat::{Chat, HistoryAsk, Message};
+use indelible::internals::services::poll::Polls;
+use indelible::internals::services::{Locks, ServiceMessage};
+use indelible::internals::tools::local::Ports;
+use indelible::internals::wire::codec;
 use indelible::rsm::{self, CheckError, Flaw};
-use indelible::services::chat::{Chat, HistoryAsk, Message};
-use indelible::services::lock::{self, Locks, Mode, ServiceMessage};
-use indelible::services::poll::{self, PollId, Polls};
-use indelible::tools::local::ports::Ports;
-use indelible::wire::codec;
-use indelible::{Archive, Client, Cluster, Context, NodeId, Slot, StateMachine, Storage, server};
+use indelible::services::lock::{self, Mode};
+use indelible::services::poll::{self, PollId};
+use indelible::{
+    Archive, Client, Cluster, Context, NodeId, Pace, Slot, StateMachine, Storage, server,
+};
 use libtest_mimic::{Failed, Trial};
 
 use super::kv::example;
@@ -220,7 +223,7 @@ fn check_passes_our_services() -> Result<(), Failed> {
         poll::Ask::Vote { poll: PollId(1), yes: true }.encode(),
         poll::Ask::Close { poll: PollId(2) }.encode(),
         poll::Ask::Confirm { name: text(b"ann"), up_to: PollId(1) }.encode(),
-        poll::Question::Joined.encode(),
+        indelible::internals::services::poll::Question::Joined.encode(),
         poll::Ask::Leave.encode(),
     ];
     let names = ["chat", "lock", "poll", "kv", "tally"];
@@ -255,7 +258,7 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
         }
         eprintln!("total: {:?}", client.query("total".into()).await.expect("answered"));
     };
-    let node = server::run(&cluster, options, storage, Tally::with(bug), work);
+    let node = indelible::Server::new(&cluster, options).run(storage, Tally::with(bug), work);
     Ok(tokio::time::timeout(TIMEOUT, node).await??)
 }
 

@@ -5,11 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use indelible::node::Pace;
+use indelible::internals::tools::local::tied;
+use indelible::internals::wire::codec;
 use indelible::storage::wal;
-use indelible::tools::local::tied;
-use indelible::wire::codec;
-use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
+use indelible::{Archive, Client, Cluster, Context, NodeId, Pace, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 use tokio::time::timeout;
 
@@ -94,7 +93,9 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     let pace = Pace { snapshot_slots: 8, margin_slots: 0, checkpoint_slots: 2, ..Pace::default() };
     let options = server::Options { pace, ..server::Options::of(&storage) };
     let machine = Votes { newest: newest.parse()?, yes: 0, no: None };
-    Ok(server::run(&cluster, options, storage, machine, std::future::pending()).await?)
+    Ok(indelible::Server::new(&cluster, options)
+        .run(storage, machine, std::future::pending())
+        .await?)
 }
 
 fn program(cluster: &TestCluster, node: u16, newest: u32) -> Result<Command, Failed> {

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Stdio;
 
-use indelible::tools::local::ports::Ports;
-use indelible::wire::client::FromNode;
+use indelible::internals::tools::local::Ports;
+use indelible::internals::wire::FromNode;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;

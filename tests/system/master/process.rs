@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use indelible::tools::local::driven::TEXT_BYTES_MAX;
+use indelible::internals::tools::local::TEXT_BYTES_MAX;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

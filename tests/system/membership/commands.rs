@@ -5,9 +5,10 @@ use std::fs;
 use std::time::Duration;
 
 use indelible::cluster::Cluster;
-use indelible::paxos::{Change, NodeId};
-use indelible::server::change_members;
-use indelible::tools::local::ports::Ports;
+use indelible::internals::paxos::Change;
+use indelible::internals::server::change_members;
+use indelible::internals::tools::local::Ports;
+use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;
 

@@ -5,8 +5,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, DISK, EXISTS, MISSING, UNAVAILABLE, USAGE};

@@ -5,10 +5,11 @@ use std::process::Stdio;
 
 use fastrand::Rng;
 use indelible::Client;
-use indelible::cluster::{Cluster, ELECTION_DEFAULT, Service};
+use indelible::cluster::{Cluster, Service};
+use indelible::internals::cluster::ELECTION_DEFAULT;
+use indelible::internals::services::chat::Message;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::services::chat::Message;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;

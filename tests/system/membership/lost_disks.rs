@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use fastrand::Rng;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{NodeId, Slot, Wal};
 use indelible::storage::wal::Store;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 
 use super::replace::{REPORT_TIME, heals};

@@ -3,8 +3,8 @@
 
 use std::fs;
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 

@@ -14,10 +14,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::{NodeId, Wal};
 use indelible::storage::wal::Store;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, DISK, EXISTS, USAGE};

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
 use indelible::storage::wal::Store;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, DISK, USAGE};

@@ -10,9 +10,9 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::load::{Acknowledgement, Storm};
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::{Acknowledgement, Storm};
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;
 

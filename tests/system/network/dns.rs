@@ -10,8 +10,8 @@ use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
 
+use indelible::internals::tools::local::Place;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Place;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;

@@ -11,10 +11,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use indelible::client::{Client, Probe};
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::LocalCluster;
+use indelible::internals::wire::Loss;
 use indelible::paxos::ClientId;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::LocalCluster;
-use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{Run, TIMEOUT, TestCluster, final_checks, scale, test};

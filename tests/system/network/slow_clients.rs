@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fastrand::Rng;
+use indelible::internals::tools::local::{LocalCluster, Ports};
+use indelible::internals::wire::frame::BODY_BYTES_MAX;
 use indelible::paxos::NodeId;
-use indelible::tools::local::LocalCluster;
-use indelible::tools::local::ports::Ports;
-use indelible::wire::frame::BODY_BYTES_MAX;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::timeout;
 

@@ -11,10 +11,11 @@
 use std::fs;
 use std::path::Path;
 
-use indelible::apps::demo::proof;
-use indelible::paxos::{Ballot, Command as Value, Incarnation, NodeId, Record, Run, Slot, Wal};
+use indelible::internals::apps::demo::proof;
+use indelible::internals::paxos::{Ballot, Command as Value, Run};
+use indelible::internals::tools::load::Storm;
+use indelible::paxos::{Incarnation, NodeId, Record, Slot, Wal};
 use indelible::storage::wal::Store;
-use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value as Json;
 

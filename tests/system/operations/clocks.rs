@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
 use indelible::services::poll::client::PollClient;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use tempfile::TempDir;
 

@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use fastrand::Rng;
-use indelible::node::trace::Line;
+use indelible::internals::node::Line;
+use indelible::internals::sim::{self, Scenario, Sinks};
+use indelible::internals::tools::audit::Replay;
+use indelible::internals::tools::load::Storm;
 use indelible::paxos::{Incarnation, NodeId};
-use indelible::sim::{self, Scenario, Sinks};
-use indelible::tools::audit::trace::Replay;
-use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{Run, TIMEOUT, TestCluster, exit, final_checks, scale, test, until};

@@ -8,7 +8,7 @@ use indelible::client::{Error, ErrorKind, Probe};
 use indelible::net::tls::{Mode, Tls, install};
 use indelible::paxos::{Wal, durable};
 use indelible::rsm::{ArchiveStore, SnapshotStore, check, check_upgrade};
-use indelible::server::{Meter, Newcomer, Options, format_replacement, join, run, run_member};
+use indelible::server::{Meter, Newcomer, Options, format_replacement, join, run_member};
 use indelible::services::kv::KvClient;
 use indelible::services::lock::client::{LockClient, Terms};
 use indelible::services::poll::client::PollClient;

@@ -3,9 +3,8 @@
 //! The tests fail if a name, an argument or a field that these programs use is removed or changes
 //! its meaning.
 
-use indelible::node::Pace;
-use indelible::tools::local::ports::Ports;
-use indelible::{Client, Cluster, NodeId, Storage, server};
+use indelible::internals::tools::local::Ports;
+use indelible::{Client, Cluster, NodeId, Pace, Storage, server};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::{TIMEOUT, TestCluster, data, history, options, test};
@@ -86,7 +85,7 @@ async fn kv() -> Result<(), Failed> {
         let options = server::Options { pace, ..server::Options::of(&storage) };
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let stopped = async { stopped.await.unwrap_or_default() };
-        let node = server::run(&cluster, options, storage, Kv::default(), stopped);
+        let node = indelible::Server::new(&cluster, options).run(storage, Kv::default(), stopped);
         let calls = async {
             let (client, _stops_the_node) = (Client::connect(&cluster), stop);
             assert_eq!(write(&client, "colour", Some(old), new).await?, "ok");

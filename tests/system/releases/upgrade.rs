@@ -16,11 +16,10 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::Instant;
 
-use indelible::apps::demo::proof;
+use indelible::internals::apps::demo::proof;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::{Options, Ports};
 use indelible::paxos::{NodeId, Slot};
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Options;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;

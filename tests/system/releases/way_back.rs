@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use indelible::NodeId;
-use indelible::tools::local::Options;
+use indelible::internals::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
 
 use super::every_service::{FILLER, Users};

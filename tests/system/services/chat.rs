@@ -9,9 +9,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use indelible::cluster::Service;
+use indelible::internals::tools::local::Options;
+use indelible::internals::wire::Order;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Options;
-use indelible::wire::client::Order;
 use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;
 use rexpect::session::{PtySession, spawn_command};

@@ -12,8 +12,8 @@ use std::process::{self, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::NodeId;
-use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 

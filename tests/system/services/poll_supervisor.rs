@@ -12,9 +12,8 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use indelible::cluster::Service;
+use indelible::internals::tools::local::{LocalCluster, Place, Ports};
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
-use indelible::tools::local::{LocalCluster, Place};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use tokio::time::sleep;

@@ -10,9 +10,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use fastrand::Rng;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::NodeId;
 use indelible::services::poll::PollId;
-use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use indelible::internals::tools::load::Storm;
 use indelible::paxos::{NodeId, Slot};
-use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
 use super::{MODEST_LINK, behind_link};

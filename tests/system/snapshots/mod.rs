@@ -11,8 +11,8 @@ mod transfers;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::TestCluster;

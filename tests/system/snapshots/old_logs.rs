@@ -4,7 +4,8 @@
 use std::fs;
 
 use indelible::cluster::Cluster;
-use indelible::paxos::{self, Command, NodeId, Record, Wal};
+use indelible::internals::paxos::{self, Command};
+use indelible::paxos::{NodeId, Record, Wal};
 use indelible::storage::wal::Store;
 use libtest_mimic::{Failed, Trial};
 

@@ -6,8 +6,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
+use indelible::internals::storage::Identity;
 use indelible::paxos::{AcceptorState, Incarnation, NodeId, Record, Slot, Wal};
-use indelible::storage::wal::{Identity, Options, Store};
+use indelible::storage::wal::{Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;

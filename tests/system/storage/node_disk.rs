@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use indelible::client::Client;
+use indelible::internals::services::chat::Message;
+use indelible::internals::tools::local::Options;
+use indelible::internals::wire::FromNode;
 use indelible::paxos::{NodeId, Slot};
-use indelible::services::chat::Message;
-use indelible::tools::local::Options;
-use indelible::wire::client::FromNode;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use tokio::time::timeout;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use indelible::client::Client;
 use indelible::cluster::Cluster;
+use indelible::internals::services::chat::Message;
 use indelible::paxos::NodeId;
-use indelible::services::chat::Message;
 use libtest_mimic::{Failed, Trial};
 use tempfile::TempDir;
 use tokio::time::timeout;

@@ -11,8 +11,10 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Output, Stdio};
 
-use indelible::paxos::{Ballot, Incarnation, NodeId, Record, Slot, Wal};
-use indelible::storage::wal::{Error, Identity, Options, Store};
+use indelible::internals::paxos::Ballot;
+use indelible::internals::storage::Identity;
+use indelible::paxos::{Incarnation, NodeId, Record, Slot, Wal};
+use indelible::storage::wal::{Error, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::{self, Need};

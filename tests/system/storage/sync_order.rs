@@ -21,10 +21,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use indelible::client::Client;
-use indelible::paxos::{Ballot, ClientId, Envelope, Message, NodeId};
-use indelible::services::chat;
-use indelible::tools::local::LocalCluster;
-use indelible::wire::codec;
+use indelible::internals::paxos::{Ballot, Envelope, Message};
+use indelible::internals::services::chat;
+use indelible::internals::tools::local::LocalCluster;
+use indelible::internals::wire::codec;
+use indelible::paxos::{ClientId, NodeId};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -11,8 +11,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
-use indelible::cluster::{Access, Cluster};
-use indelible::net::tls::authority::{Authority, Owner};
+use indelible::cluster::Cluster;
+use indelible::internals::cluster::Access;
+use indelible::internals::net::{Authority, Owner};
 use indelible::net::tls::{self, Mode, Tls};
 use indelible::paxos::NodeId;
 use libtest_mimic::Failed;

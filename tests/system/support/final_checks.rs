@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use indelible::apps::demo::proof;
+use indelible::internals::apps::demo::proof;
+use indelible::internals::tools::load::{Acknowledgement, Storm};
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::{Acknowledgement, Storm};
 use libtest_mimic::Failed;
 
 use super::{PROGRAM, Run, TestCluster, indelible, until};

@@ -7,12 +7,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use indelible::NodeStatus;
 use indelible::client::Client;
+use indelible::internals::services::chat::Message;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{ClientId, NodeId, Slot, Wal};
-use indelible::services::chat::Message;
 use indelible::storage::wal::Store;
-use indelible::tools::local::LocalCluster;
-use indelible::wire::client::NodeStatus;
 use libtest_mimic::Failed;
 
 use super::{TIMEOUT, until};

@@ -13,8 +13,8 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::LazyLock;
 
+use indelible::internals::tools::local::tied;
 use indelible::paxos::NodeId;
-use indelible::tools::local::tied;
 use libtest_mimic::{Arguments, ColorSetting, Completion, Failed, Measurement, Trial};
 
 use super::home::Home;

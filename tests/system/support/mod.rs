@@ -40,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use indelible::tools::local::Pause;
+use indelible::internals::tools::local::Pause;
 use libtest_mimic::{Failed, Trial};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;

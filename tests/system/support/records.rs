@@ -2,9 +2,8 @@
 
 use std::ops::Range;
 
-use indelible::paxos::{
-    Ballot, ClientId, Command, Incarnation, NodeId, Record, Request, RequestNumber, Run, Slot,
-};
+use indelible::internals::paxos::{Ballot, Command, Request, RequestNumber, Run};
+use indelible::paxos::{ClientId, Incarnation, NodeId, Record, Slot};
 
 pub(crate) fn ballot() -> Ballot {
     Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use indelible::wire::frame;
+use indelible::internals::wire::frame;
 use serde::de::DeserializeOwned;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use indelible::apps::replay::Script;
-use indelible::apps::replay::book::BOOK;
+use indelible::internals::apps::replay::Script;
+use indelible::internals::apps::replay::book::BOOK;
 use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 

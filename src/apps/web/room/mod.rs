@@ -45,11 +45,9 @@ mod tab;
 mod text;
 mod voter;
 
-use std::io;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use axum::http::uri::Authority;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -207,29 +205,6 @@ impl Hub {
             log: self.nodes.log.borrow().text(),
             pass: self.admission.pass(visitor),
         })
-    }
-}
-
-/// Serves the room until `ending` is cancelled. Pages fail over to the gateways in `others`. The
-/// allowed hosts are IP addresses, `localhost` and the DNS names in `hosts`.
-///
-/// # Errors
-///
-/// None at present: a connection that cannot be accepted is logged.
-pub async fn serve(
-    listener: TcpListener,
-    clusters: Clusters,
-    hosts: &[String],
-    others: &[Authority],
-    ending: CancellationToken,
-) -> io::Result<()> {
-    let others = others.iter().map(ToString::to_string).collect();
-    let settings = Settings { hosts: hosts.to_vec(), others, rules: Rules::default() };
-    let watched = [&clusters.chat].into_iter().chain(&clusters.polls).chain(&clusters.locks);
-    let monitor = GatewayMonitor::new(&watched.cloned().collect::<Vec<_>>());
-    tokio::select! {
-        () = serve_with(listener, clusters, settings, &monitor, ending) => Ok(()),
-        never = monitor.run(&[]) => match never {},
     }
 }
 

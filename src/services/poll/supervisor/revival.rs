@@ -67,6 +67,7 @@ impl Revival {
     }
 
     /// Returns the commands that start the members.
+    #[cfg(test)]
     pub fn launches(&self) -> impl Iterator<Item = &Launch> {
         self.launches.values()
     }

@@ -3,11 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use fastrand::Rng;
 
 use super::*;
+use crate::paxos::RequestNumber;
 use crate::sim::checks::linearizability::{Verdict, WIDTH_MAX};
 use crate::sim::checks::slot_order::Contradiction;
+use model::{AppendLog, Ask, Seen, Told};
 
 /// The checkers that must refuse a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -380,4 +383,5 @@ fn a_search_without_end_says_so() {
     assert_eq!(lost.history.check_linear(AppendLog::default()), Verdict::TooLong);
 }
 
+mod model;
 mod random;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use indelible::cluster::Cluster;
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::{Failed, Measurement, Trial};
 
 use super::kv;

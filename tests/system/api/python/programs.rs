@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::Options;
 use indelible::paxos::NodeId;
-use indelible::tools::local::Options;
 use libtest_mimic::Failed;
 use rustix::process::Signal;
 use serde_json::{Value, json};

@@ -11,9 +11,9 @@ mod settings;
 use std::fs;
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::load::Storm;
 use indelible::net::tls::{self, Mode, Tls};
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Stdio;
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{MISSING, UNAVAILABLE, USAGE};

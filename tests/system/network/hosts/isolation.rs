@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use indelible::client::{Client, Ticket};
 use indelible::cluster::Cluster;
+use indelible::internals::services::chat::Message;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{ClientId, NodeId, Slot};
-use indelible::services::chat::Message;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 
 use super::network::Hosts;

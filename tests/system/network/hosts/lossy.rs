@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use indelible::tools::load::storm::Storm;
+use indelible::internals::tools::load::Storm;
 use libtest_mimic::Failed;
 
 use super::network::Hosts;

@@ -32,8 +32,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::spawn;
 use std::time::{Duration, Instant};
 
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::{LocalCluster, Options, tied};
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::{LocalCluster, Options, tied};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use indelible::tools::local::Place;
+use indelible::internals::tools::local::Place;
 use libtest_mimic::Failed;
 
 use crate::support::{Child, Run, TIMEOUT, command};

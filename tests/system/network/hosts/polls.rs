@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use indelible::cluster::Service;
+use indelible::internals::tools::local::{Options, Place};
 use indelible::paxos::NodeId;
-use indelible::tools::local::{Options, Place};
 use libtest_mimic::Failed;
 use tokio::time::sleep;
 

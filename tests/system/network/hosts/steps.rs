@@ -7,9 +7,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use indelible::apps::demo;
-use indelible::apps::demo::views::{self, Ground, Step};
-use indelible::tools::local::{self, LocalCluster};
+use indelible::internals::apps::demo;
+use indelible::internals::apps::demo::views::{self, Ground, Step};
+use indelible::internals::tools::local::{self, LocalCluster};
 use libtest_mimic::Failed;
 
 use super::Scenario;

@@ -9,10 +9,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, SystemTime};
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::load::Storm;
+use indelible::internals::tools::local::{Options, Ports};
 use indelible::paxos::NodeId;
-use indelible::tools::load::storm::Storm;
-use indelible::tools::local::Options;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indelible::Client;
 use indelible::client::{Options, Ticket, new_id};
+use indelible::internals::services::ServiceMessage;
+use indelible::internals::wire::codec;
 use indelible::paxos::NodeId;
-use indelible::services::lock::{Ask, Mode, ServiceMessage};
-use indelible::wire::codec;
+use indelible::services::lock::{Ask, Mode};
 use libtest_mimic::{Failed, Measurement, Trial};
 use serde::Serialize;
 

@@ -11,11 +11,11 @@ use std::time::{Duration, SystemTime};
 
 use indelible::client::{Options, new_id};
 use indelible::cluster::{Cluster, Service};
+use indelible::internals::services::chat::{History, HistoryAsk, Message};
+use indelible::internals::services::poll::Settled;
+use indelible::internals::tools::local::Ports;
+use indelible::internals::wire::codec;
 use indelible::paxos::{NodeId, Slot};
-use indelible::services::chat::{History, HistoryAsk, Message};
-use indelible::services::poll::Settled;
-use indelible::tools::local::ports::Ports;
-use indelible::wire::codec;
 use indelible::{Client, client};
 use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;

@@ -3,7 +3,7 @@
 
 use indelible::Client;
 use indelible::client::{Options, new_id};
-use indelible::wire::codec;
+use indelible::internals::wire::codec;
 use libtest_mimic::Failed;
 use serde::Serialize;
 use tokio::time::timeout;

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use indelible::client::Way;
 use indelible::cluster::Service;
+use indelible::internals::client::Way;
+use indelible::internals::tools::local::LocalCluster;
+use indelible::internals::wire::Loss;
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
 use indelible::services::lock::{Ask, By, Mode, Said};
-use indelible::tools::local::LocalCluster;
-use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::Barrier;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use indelible::client::{Client, Error};
 use indelible::cluster::{Cluster, Service};
+use indelible::internals::services::chat::HistoryAsk;
+use indelible::internals::wire::codec;
 use indelible::paxos::{NodeId, Slot};
-use indelible::services::chat::HistoryAsk;
-use indelible::wire::codec;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value;
 

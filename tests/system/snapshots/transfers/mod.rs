@@ -13,9 +13,9 @@ mod slow_link;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use indelible::internals::tools::local::Ports;
+use indelible::internals::wire::Transfer;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
-use indelible::wire::client::Transfer;
 use libtest_mimic::{Failed, Trial};
 
 use super::{MODEST_LINK, behind_link};

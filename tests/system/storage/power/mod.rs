@@ -19,8 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use indelible::internals::storage::{ClusterFacts, CommitMode, Identity};
 use indelible::paxos::{AcceptorState, Incarnation, NodeId, Record, Slot, Wal};
-use indelible::storage::wal::{ClusterFacts, CommitMode, Identity, Options, Store};
+use indelible::storage::wal::{Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::{self, Need};

@@ -16,9 +16,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use indelible::cluster::{Cluster, Service};
+use indelible::internals::tools::local::{LocalCluster, Options, Place, Ports};
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
-use indelible::tools::local::{LocalCluster, Options, Place};
 use libtest_mimic::{Failed, Trial};
 
 use super::certificates::{self, Certificates};

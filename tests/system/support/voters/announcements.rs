@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use indelible::cluster::Cluster;
-use indelible::tools::local::LocalCluster;
+use indelible::internals::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 
 use super::WITNESS;

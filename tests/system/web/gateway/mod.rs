@@ -7,7 +7,8 @@ use std::process::Stdio;
 
 use futures_util::SinkExt;
 use futures_util::future::try_join_all;
-use indelible::cluster::{Cluster, ELECTION_DEFAULT, Service};
+use indelible::cluster::{Cluster, Service};
+use indelible::internals::cluster::ELECTION_DEFAULT;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use serde_json::{Value, json};

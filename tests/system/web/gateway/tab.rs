@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use futures_util::stream::{self, SplitSink};
 use futures_util::{SinkExt, StreamExt};
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

@@ -1,6 +1,6 @@
 //! Two users try every feature of the room's page on an `all` cluster.
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! The room of a restored cluster, whose slots have up to 16 digits.
 
 use indelible::cluster::Cluster;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 
 use super::person::Person;

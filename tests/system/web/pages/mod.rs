@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
-use indelible::cluster::{Cluster, ELECTION_DEFAULT, Service};
+use indelible::cluster::{Cluster, Service};
+use indelible::internals::cluster::ELECTION_DEFAULT;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use serde_json::json;
 use tokio::time::sleep;

@@ -1,7 +1,7 @@
 //! The room's page when its network, its storage or its log fails.
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::json;
 

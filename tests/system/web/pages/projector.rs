@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::json;
 

@@ -3,8 +3,8 @@
 use std::fs;
 
 use indelible::cluster::Service;
+use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::json;
 

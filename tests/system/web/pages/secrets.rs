@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 
 use super::person::Person;

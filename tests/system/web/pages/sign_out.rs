@@ -1,6 +1,6 @@
 //! Students share a computer, and one of them tries "Sign out" against the vote and the block.
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 
 use super::person::Person;

@@ -1,6 +1,6 @@
 //! The count of unread lines and their marker, from the moment at which a page opens.
 
-use indelible::tools::local::ports::Ports;
+use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 
 use super::person::Person;

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::{LockHarness, lock, session};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Shortage, StateMachine};
-use crate::services::lock::{Ask, Locks, Mode, NOTIFIED_MAX, Refusal, Said, ServiceMessage, Told};
+use crate::services::lock::machine::NOTIFIED_MAX;
+use crate::services::lock::{Ask, Locks, Mode, Refusal, Said, ServiceMessage, Told};
 
 /// Fails if a limit is off by one or not checked.
 #[test]

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use indelible::tools::local::Place;
+use indelible::internals::tools::local::Place;
 use libtest_mimic::Failed;
 use rustix::process::Signal;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use indelible::tools::local::Place;
+use indelible::internals::tools::local::Place;
 use libtest_mimic::Failed;
 
 use crate::support::{Child, Run, command, until};
