@@ -120,8 +120,7 @@ pub(crate) struct MemberReport {
     pub(crate) retention_hold: Option<RetentionHold>,
     /// The alerts that only the member itself can know.
     pub(crate) alerts: Vec<Alert>,
-    /// The member's connection counts; zero if it does not answer. Release 0.1.0 reports no counts,
-    /// and is assumed to have an unencrypted connection from every peer.
+    /// The member's connection counts; zero if it does not answer.
     pub(crate) connections: Connections,
     /// The member's handshake data, such as its release; `None` if it accepts no connection.
     pub(crate) introduction: Option<Introduction>,
@@ -172,8 +171,6 @@ async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> Mem
         Ok(probe) => probe,
         Err(error) => return MemberReport::failed(member, error),
     };
-    let unencrypted =
-        Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };
     let mut report = MemberReport {
         member: Member { address: probe.address().to_owned(), ..member.clone() },
         status: probe.status().await,
@@ -181,7 +178,7 @@ async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> Mem
         clocks: None,
         retention_hold: None,
         alerts: Vec::new(),
-        connections: probe.connections().unwrap_or(unencrypted),
+        connections: probe.connections().unwrap_or_default(),
         introduction: Some(probe.introduction().clone()),
     };
     // A member that has not answered would cost another timeout for each further question.

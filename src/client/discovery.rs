@@ -65,7 +65,6 @@ impl Present {
     pub(super) async fn ask_majority(&mut self, identity: &ClusterIdentity, timeout: Duration) {
         let mut answered = BTreeSet::new();
         let asking = self.ask_identified(identity, timeout, |present, answer| {
-            // Release 0.1.0 reports no configuration, so its answer does not count.
             answered.extend(answer.ok().filter(|it| it.log.is_ok()).map(|it| it.probe.node()));
             // Only the voters of the newest configuration count: removed members may not know of
             // later changes.

@@ -47,7 +47,7 @@ impl KnownCluster {
         let is_only_told = self.id().is_some() && self.0.stores.0.is_empty();
         match self.0.relation(node, members) {
             Relation::SameCluster => self.merge(node),
-            // Whoever gives an id asks for proof, and an earlier release has none.
+            // Whoever gives an id asks for proof.
             Relation::Unknown | Relation::OtherCluster if is_only_told => {
                 return Err(format!(
                     "{}, but the cluster {} was expected",
@@ -63,7 +63,7 @@ impl KnownCluster {
                     self.describe()
                 ));
             }
-            // The node may be a replacement of an earlier release, so it is used. It is not
+            // The node may be a replacement that knows no id yet, so it is used. It is not
             // believed, or one store of a twin would vouch for all of them.
             Relation::Unknown if self.is_identified() => (),
             // For the same reason, the stores of nodes that may be strangers are never mixed.

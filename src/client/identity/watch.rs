@@ -25,7 +25,6 @@ pub(in crate::client) struct ChoiceWatch {
 
 impl ChoiceWatch {
     pub(in crate::client) fn new(link: &Link, now: Instant) -> ChoiceWatch {
-        // An earlier release gets an id only through a restart, which ends the connection.
         let affiliation = link.introduction.affiliation.as_ref();
         let is_unsettled = affiliation.is_some_and(|node| node.id.settled().is_none());
         ChoiceWatch { unsettled_since: is_unsettled.then_some(now), is_final: false }

@@ -11,7 +11,7 @@ pub(crate) enum Version {
 }
 
 /// The query for the active version, which is no [`Question`](super::Question). The answer is the
-/// number in one byte. Releases up to 0.4.0 answer `Unreadable`, which is longer.
+/// number in one byte.
 pub(super) const VERSION_QUERY: &[u8] = b"version";
 
 impl Version {
