@@ -75,7 +75,7 @@ async fn stale_addresses() -> Result<(), Failed> {
         );
     }
     let replace = format!("replace 1 --store=new --ballast=0 --listen=127.0.0.1:{}", ports.port(2));
-    let replace = format!("{replace} --replicas={stale},{}", alone.join(","));
+    let replace = format!("{replace} --yes --replicas={stale},{}", alone.join(","));
     let _replace = own.spawn(NodeId(1), &mut own.offline(&replace))?;
     own.wait_for_log(NodeId(1), "waiting to replace the store: most configured members are not")
         .await?;

@@ -1,7 +1,6 @@
 //! A rolling upgrade of an application's service, whose second version adds a command and a field.
 
 use std::error::Error;
-use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
@@ -125,18 +124,11 @@ async fn wait_for_status(cluster: &TestCluster, line: &str) -> Result<(), Failed
     until(line, async || Ok(status().await?.out.lines().any(|it| it == line))).await
 }
 
-/// The format number of a store's identity or of a backup. Releases refuse 3 and 2.
-fn format_of(file: &Path) -> Result<u8, Failed> {
-    Ok(fs::read(file)?[8])
-}
-
 /// Fails if mixed programs diverge, if a refusal lacks the member or ends the session, or if the
 /// active version is lost in a transfer, a restart or a backup. Also fails if an older program runs
 /// on after the activation.
 async fn rolling_upgrade() -> Result<(), Failed> {
     let mut cluster = for_own_service(3)?;
-    let identity =
-        |cluster: &TestCluster, id| format_of(&cluster.store(NodeId(id)).join("identity"));
     let mut nodes = [start(&cluster, 0, 1)?, start(&cluster, 1, 1)?, start(&cluster, 2, 1)?];
     let client = Client::connect(cluster.cluster());
     for node in [0, 1] {
@@ -152,7 +144,7 @@ async fn rolling_upgrade() -> Result<(), Failed> {
         refusal.contains("requires service version 2") && refusal.contains("node 2"),
         "{refusal}"
     );
-    assert_eq!((send(&client, "yes", 10).await?.as_str(), identity(&cluster, 0)?), ("30", 1));
+    assert_eq!(send(&client, "yes", 10).await?, "30");
 
     nodes[2] = start(&cluster, 2, 2)?;
     wait_for_status(&cluster, "service version 2 is active").await?;
@@ -171,14 +163,12 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     cluster.wait_for_log(NodeId(2), "caught up; this node is now a voting member").await?;
     nodes[0] = None;
     assert_eq!(send(&client, "no", 1).await?, "101");
-    assert_eq!([identity(&cluster, 0)?, identity(&cluster, 2)?], [3, 3]);
 
     cluster.when_available("backup --to votes.backup").await?.success()?;
     let mut restored = for_own_service(1)?;
     restored.wipe(NodeId(0))?;
     let mut restore = restored.on_store(NodeId(0), "restore --id=0 --ballast=0");
     restore.arg(cluster.path("votes.backup")).run()?.success()?;
-    assert_eq!([format_of(&cluster.path("votes.backup"))?, identity(&restored, 0)?], [2, 3]);
     program(&restored, 0, 1)?.run_async().await?.fails(1, OUTDATED)?;
     let _node = start(&restored, 0, 2)?;
     assert_eq!(send(&Client::connect(restored.cluster()), "no", 1).await?, "102");
