@@ -91,6 +91,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Records a reading of this node's wall clock.
     pub(super) fn on_clock(&mut self, clock_ms: u64) {
+        self.executor.machine().set_clock(clock_ms);
         // The peers extrapolate this clock from its last report, which a jump makes wrong.
         if self.clocks.set(clock_ms) {
             self.peers.reports.expire_timer();

@@ -215,6 +215,11 @@ macro_rules! __forward_methods {
                 $crate::rsm::StateMachine::elapse($inner_mut, measured_ms);
             }
         }}
+        $crate::rsm::forward::unless_listed! { set_clock $own {
+            fn set_clock(&$self, clock_ms: u64) {
+                $crate::rsm::StateMachine::set_clock($inner, clock_ms);
+            }
+        }}
     };
 }
 
@@ -248,6 +253,7 @@ macro_rules! __unless_listed {
     (elapses_from [elapses_from $($rest:ident)*] $methods:tt) => {};
     (expiring_rows [expiring_rows $($rest:ident)*] $methods:tt) => {};
     (elapse [elapse $($rest:ident)*] $methods:tt) => {};
+    (set_clock [set_clock $($rest:ident)*] $methods:tt) => {};
     ($name:ident [$other:ident $($rest:ident)*] $methods:tt) => {
         $crate::rsm::forward::unless_listed! { $name [$($rest)*] $methods }
     };

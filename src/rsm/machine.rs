@@ -255,6 +255,11 @@ pub trait StateMachine {
     /// Called at each time check, with the time that has really passed since the previous one.
     #[doc(hidden)]
     fn elapse(&mut self, _measured_ms: u64) {}
+
+    /// Tells a built-in service the wall clock of its node, in milliseconds since 1970. Clocks
+    /// differ between nodes, so only `query` and `shown` may depend on it.
+    #[doc(hidden)]
+    fn set_clock(&self, _clock_ms: u64) {}
 }
 
 /// The context of one command: its slot, its session, the log time, and the archive.

@@ -17,7 +17,8 @@
 //! service, its highest bit marks a moderator's message. Messages restored from the backup of a
 //! `chat` cluster have neither a time nor a claim. The archive entry of an event holds its log
 //! time, topic, sender, whether it is JSON, and its data. From version 3, a topic's deletion is
-//! also archived, with its log time and topic.
+//! also archived, with its log time and topic. From version 4, a kept event ends with a byte that
+//! tells an append from the put of a key.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -35,6 +35,8 @@ pub(super) enum Code {
     BeyondEnd,
     OtherLog,
     OutOfSequence,
+    NotAKey,
+    IsKey,
     HoldOver,
     Gone,
     NotLast,
@@ -94,9 +96,12 @@ impl Code {
             Code::NotFound | Code::NoKey | Code::NoService => StatusCode::NOT_FOUND,
             Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Code::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Code::Busy | Code::BeyondEnd | Code::OtherLog | Code::OutOfSequence => {
-                StatusCode::CONFLICT
-            }
+            Code::Busy
+            | Code::BeyondEnd
+            | Code::OtherLog
+            | Code::OutOfSequence
+            | Code::NotAKey
+            | Code::IsKey => StatusCode::CONFLICT,
             Code::HoldOver | Code::Gone => StatusCode::GONE,
             Code::NotLast | Code::NotHeld => StatusCode::PRECONDITION_FAILED,
             Code::TooLong => StatusCode::PAYLOAD_TOO_LARGE,

@@ -1,5 +1,5 @@
-//! The key-value routes. A key is a topic, so they share conditions, permissions and sending with
-//! the topic routes. Unlike an event, a value is never trimmed or converted.
+//! The key-value routes. They share conditions, permissions and sending with the topic routes, but
+//! leave event topics alone. Unlike an event, a value is never trimmed or converted.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use super::keys::Key as IdempotencyKey;
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
 use super::topics::ask;
-use super::topics::listing::{self, Batch, Listing};
+use super::topics::latest::{LatestPage, PageRequest, ReadCursor};
 use super::topics::write::{self, Conditions, SLOT_HEADER};
 use super::unused::{NoBody, NoConditions};
 use super::{Gateway, content_range};
-use crate::services::all::topics::{Action, Answer, Data, Query, Selection};
+use crate::services::all::topics::{Action, Answer, Data, Query, Scope, Selection};
 use crate::services::kv::{self, KeyValue};
 
 /// The path of a key.
@@ -40,17 +40,32 @@ pub(super) struct KeyPath {
 pub(super) struct PrefixParams {
     /// Return only the keys that start with this text.
     prefix: Option<String>,
-    /// The pagination cursor: pass the `next` field of the previous response.
+    /// Return only the keys that sort after this one.
     after: Option<String>,
+    /// Continues a consistent read: pass the `cursor` field of the previous response. Cannot be
+    /// combined with `after`.
+    #[param(value_type = Option<String>, pattern = "^([0-9]{1,19}-){2}([0-9a-f]{6})+(-.*)?$")]
+    cursor: Option<ReadCursor>,
 }
 
 /// A page of keys with their values, sorted by key.
 #[derive(Serialize, ToSchema)]
 struct Keys {
     keys: Vec<KeyEntry>,
-    /// Pass this value as `after` to get the next page. Null on the last page.
+    /// The names to remove from the results of the earlier pages.
+    deleted: Vec<String>,
+    /// Pass this value as `cursor` to continue a consistent read. Later pages repeat the names that
+    /// have changed in the meantime. Null once the pages add up to the state of one moment.
+    #[schema(required)]
+    cursor: Option<String>,
+    /// Pass this value as `after` to get the next keys, read at a later time. Null on the last
+    /// page.
     #[schema(required)]
     next: Option<String>,
+    /// Once `cursor` is null, pass this value as `from` to stream exactly the later changes.
+    position: u64,
+    /// The ID of the cluster's log. Pass it as `log` together with `position`.
+    log: String,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -77,8 +92,8 @@ pub(super) struct ValueBody(Data);
     responses(
         (status = 204, description = "The value is stored on disk on a majority of the members.",
             headers(("Indelible-Slot" = u64, description = "The value's log position (slot)."))),
-        (status = 409, body = Error,
-            description = "`seq` is not the producer's next sequence number."),
+        (status = 409, body = Error, description = "The name belongs to an event topic, or `seq` \
+            is not the producer's next sequence number."),
         (status = 412, body = Error, description = "The `if_last` or `lock` condition failed."),
         (status = 422, body = Error,
             description = "The idempotency key or `seq` was already used for a different write."),
@@ -96,7 +111,7 @@ pub(super) async fn put(
     kv::check_key(&key).map_err(invalid_input)?;
     caller.may(Access::Write, Area::Topic(&key))?;
     let service = gateway.topics()?;
-    let command = conditions.write(&gateway, &caller, idempotency_key, key, Action::Keep(data))?;
+    let command = conditions.write(&gateway, &caller, idempotency_key, key, Action::Put(data))?;
     let slot = write::send(service, command).await?;
     Ok(write::no_content(service, slot).await)
 }
@@ -112,6 +127,7 @@ pub(super) async fn put(
             content((String = "text/plain"), (serde_json::Value = "application/json")),
             headers(("Indelible-Slot" = u64, description = "The value's log position (slot). Pass \
                 it as `if_last` for compare-and-set."))),
+        (status = 409, body = Error, description = "The name belongs to an event topic."),
     )
 )]
 pub(super) async fn get(
@@ -134,7 +150,7 @@ async fn read_value(
 ) -> Result<Response, Error> {
     let topics = Selection(vec![key.to_owned()]);
     let Answer::Last { mut events, .. } =
-        ask(service, Query::Last { topics, after: String::new() }).await?
+        ask(service, Query::Values { topics, after: String::new() }).await?
     else {
         return Err(Error::unexpected());
     };
@@ -151,63 +167,60 @@ async fn read_value(
 
 /// Read the values under a prefix
 ///
-/// Returns the keys and topics that the caller may read. Each page is read atomically, but
-/// different pages are read at different times.
+/// Returns the keys that the caller may read, and skips event topics. Follow `cursor` until it is
+/// null to get the values of one moment.
 #[utoipa::path(
     get, path = "/v1/kv", operation_id = "list_keys", params(PrefixParams),
-    responses((status = 200, description = "A page of keys, possibly empty.", body = Keys))
+    responses(
+        (status = 200, description = "A page of keys, possibly empty.", body = Keys),
+        (status = 409, body = Error,
+            description = "The cursor is from a different cluster, or predates a restore."),
+        (status = 410, body = Error,
+            description = "The retention policy has interrupted the read. Start again."),
+    )
 )]
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
-    Params(PrefixParams { prefix, after }): Params<PrefixParams>,
+    Params(PrefixParams { prefix, after, cursor }): Params<PrefixParams>,
     _: NoBody,
 ) -> Result<Response, Error> {
     caller.may(Access::Read, Area::SomeTopic)?;
     let service = gateway.topics()?;
     let topics = kv::select_prefix(&prefix.unwrap_or_default()).map_err(invalid_input)?;
-    let after = after.unwrap_or_default();
-    let read = |reservation| read_page(service, &caller, &topics, after.clone(), reservation);
-    gateway.budget.read(read).await
+    let request = PageRequest { caller: &caller, topics, scope: Scope::Keys, after, cursor };
+    gateway.budget.read(|reservation| read_page(service, &request, reservation)).await
 }
 
 async fn read_page(
     service: &ServiceClient,
-    caller: &Caller,
-    topics: &Selection,
-    after: String,
-    reservation: Reservation,
+    request: &PageRequest<'_>,
+    mut reservation: Reservation,
 ) -> Result<Response, Error> {
-    let ask_batch = |after| async move {
-        let Answer::Last { events, has_more, .. } =
-            ask(service, Query::Last { topics: topics.clone(), after }).await?
-        else {
-            return Err(Error::unexpected());
-        };
-        let values = events.into_iter().map(|(slot, event)| KeyValue::new(slot, event));
-        Ok(Batch { items: values.map(|value| (value.key.clone(), value)).collect(), has_more })
-    };
-    let Listing { items, next } = listing::readable_page(caller, after, ask_batch).await?;
-    let keys = items
+    let LatestPage { events, deleted, after, cursor, position, log } =
+        request.read(service, &mut reservation).await?;
+    let keys = events
         .into_iter()
-        .map(|(key, KeyValue { slot, value, .. })| KeyEntry { key, slot: slot.0, value })
+        .map(|(slot, event)| KeyValue::new(slot, event))
+        .map(|KeyValue { key, slot, value, .. }| KeyEntry { key, slot: slot.0, value })
         .collect();
-    let response = reservation.json(Keys { keys, next })?;
-    Ok((service.log_headers().await, response).into_response())
+    let headers = [("indelible-log", log.clone())];
+    let page = Keys { keys, deleted, cursor, next: after, position, log };
+    Ok((headers, reservation.json(page)?).into_response())
 }
 
 /// Delete a key
 ///
-/// Keys and topics share one namespace, so this also deletes the whole history of a topic with this
-/// name. The token needs both read and write permission for the key.
+/// The token needs both read and write permission for the key. To delete an event topic, use
+/// `DELETE /v1/topics/{topic}`.
 #[utoipa::path(
     delete, path = "/v1/kv/{key}", operation_id = "delete_key",
     params(KeyPath, Conditions, IdempotencyKey),
     responses(
         (status = 204, description = "The key was deleted, or did not exist.",
             headers(("Indelible-Slot" = u64, description = "The deletion's log position (slot)."))),
-        (status = 409, body = Error,
-            description = "`seq` is not the producer's next sequence number."),
+        (status = 409, body = Error, description = "The name belongs to an event topic, or `seq` \
+            is not the producer's next sequence number."),
         (status = 412, body = Error, description = "The `if_last` or `lock` condition failed."),
         (status = 422, body = Error,
             description = "The idempotency key or `seq` was already used for a different write."),
@@ -223,7 +236,8 @@ pub(super) async fn delete(
     _: NoBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     kv::check_key(&key).map_err(invalid_input)?;
-    write::delete_topic(&gateway, &caller, key, &conditions, idempotency_key).await
+    write::delete_name(&gateway, &caller, key, Action::DeleteKey, &conditions, idempotency_key)
+        .await
 }
 
 /// Rejects a path without a key. The default response, 404, would look like a missing key.

@@ -117,14 +117,18 @@ fn of_topic(command: topics::Command) -> String {
     let (topic, action) = match command {
         Command::Append(append) => (append.topic, Action::Append(append.data)),
         Command::Delete { topic } => (topic, Action::Delete),
-        Command::Write(write) => (write.topic, write.action),
+        Command::Write(write) | Command::Key(write) => (write.topic, write.action),
     };
     let topic = short(topic.as_bytes());
     match action {
         Action::Append(data) | Action::Keep(data) => {
             format!("topic {topic}: {}", short(&data.bytes))
         }
+        Action::Put(data) | Action::PutSameType(data) => {
+            format!("key {topic}: {}", short(&data.bytes))
+        }
         Action::Delete => format!("delete topic {topic}"),
+        Action::DeleteKey => format!("delete key {topic}"),
     }
 }
 

@@ -154,10 +154,13 @@ fn report_erased(args: &BackupArgs, target: &Path, erased: Erased) -> Result<(),
     if !args.erase_hidden {
         return Ok(());
     }
-    let Erased { lines, polls, events } = erased;
+    let Erased { lines, polls, events, values } = erased;
     report(
         target,
-        &format!("erased: {lines} hidden lines, {polls} hidden polls, {events} deleted events"),
+        &format!(
+            "erased: {lines} hidden lines, {polls} hidden polls, {events} deleted events, \
+             {values} replaced values"
+        ),
     )
 }
 

@@ -2,20 +2,26 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
+use bytes::Bytes;
+use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::{CommonArgs, DelArgs, GetArgs, ListArgs, PutArgs, WatchArgs};
+use super::{CommonArgs, DelArgs, GetArgs, ListArgs, PutArgs, ValueType, WatchArgs};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::unanswered;
 use crate::cli::{broken_pipe, runtime, write_line};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
+use crate::services::all::json::check_depth;
+use crate::services::all::topics::{self, Action, Data};
 use crate::services::kv::{self, Change, Condition, Error, KeyValue, KvClient, VALUE_BYTES_MAX};
 use crate::text::escape::print_plainly;
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 
-pub(super) fn put(PutArgs { key, value, condition, common }: &PutArgs) -> Result<(), Failure> {
+pub(super) fn put(
+    PutArgs { key, value, value_type, condition, common }: &PutArgs,
+) -> Result<(), Failure> {
     // Mistakes in the arguments are reported before the command waits for input.
     kv::check_key(key)?;
     let cluster = common.cluster.cluster()?;
@@ -24,10 +30,32 @@ pub(super) fn put(PutArgs { key, value, condition, common }: &PutArgs) -> Result
         _ => read_value()?,
     };
     let value = kv::check_value(&bytes)?;
+    let as_json = check_json(value);
+    let data = |is_json| Data { is_json, bytes: Bytes::copy_from_slice(value.as_bytes()) };
+    let action = match (value_type, &as_json) {
+        (None, _) => Action::PutSameType(data(as_json.is_ok())),
+        (Some(ValueType::Text), _) => Action::Put(data(false)),
+        (Some(ValueType::Json), Ok(())) => Action::Put(data(true)),
+        (Some(ValueType::Json), Err(why)) => {
+            return Err(Failure::new(Status::Usage, format!("the value is not valid JSON: {why}")));
+        }
+    };
     let condition = condition.if_last.unwrap_or(Condition::Always);
     with_client(&cluster, common, async |client| {
-        report_write(common, key, client.put_if(key, value, condition).await)
+        match (client.write(key, action, condition).await, as_json) {
+            (Err(error @ Error::NotJson), Err(why)) => {
+                let line = format!("{error}: {why}; to store it as text, pass --type text");
+                Err(Failure::new(Status::Usage, line))
+            }
+            (result, _) => report_write(common, key, result),
+        }
     })
+}
+
+/// Checks that a value is JSON by the rules of the HTTP API, or says why it is not.
+fn check_json(value: &str) -> Result<(), String> {
+    serde_json::from_str::<IgnoredAny>(value).map_err(|why| why.to_string())?;
+    check_depth(value).map_err(|why| why.to_string())
 }
 
 pub(super) fn get(GetArgs { key, common, .. }: &GetArgs) -> Result<(), Failure> {
@@ -50,6 +78,15 @@ pub(super) fn delete(DelArgs { key, condition, common, .. }: &DelArgs) -> Result
     let condition = condition.if_last.unwrap_or(Condition::Always);
     with_client(&common.cluster.cluster()?, common, async |client| {
         report_write(common, key, client.delete_if(key, condition).await)
+    })
+}
+
+pub(super) fn delete_topic(args: &DelArgs) -> Result<(), Failure> {
+    let DelArgs { key: topic, condition, common, .. } = args;
+    topics::check_name(topic).map_err(|why| Failure::new(Status::Usage, why.to_string()))?;
+    let condition = condition.if_last.unwrap_or(Condition::Always);
+    with_client(&common.cluster.cluster()?, common, async |client| {
+        report_write(common, topic, client.write(topic, Action::Delete, condition).await)
     })
 }
 
@@ -185,7 +222,9 @@ impl From<Error> for Failure {
             Error::InvalidKey(_)
             | Error::InvalidPrefix(_)
             | Error::ValueTooLarge
-            | Error::NotUtf8 => Status::Usage,
+            | Error::NotUtf8
+            | Error::NotJson
+            | Error::EventTopic(_) => Status::Usage,
             Error::TooManyKeys | Error::TotalSizeExceeded => Status::Disk,
             Error::NoService(_) | Error::Unsupported | Error::Unreadable => Status::Config,
             Error::Rejected(rejection) => unanswered::status(rejection),

@@ -11,13 +11,13 @@ use super::commands::{with_client, write_failure};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
 use crate::paxos::Slot;
-use crate::services::kv::{Error, KvClient};
+use crate::services::all::topics::Action;
+use crate::services::kv::{Condition, Error, KvClient};
 
 /// The number of names that are shown before the question.
 const SHOWN_NAMES_MAX: usize = 10;
 
-const WARNING: &str = "Deleting these keys, and the whole history of any event topic among them, \
-                       cannot be undone.";
+const WARNING: &str = "Deleting these keys cannot be undone.";
 
 #[derive(Default)]
 struct Counts {
@@ -28,7 +28,7 @@ struct Counts {
 pub(super) fn run(DelArgs { key: prefix, confirm, common, .. }: &DelArgs) -> Result<(), Failure> {
     // An unset shell variable must not delete everything.
     if prefix.is_empty() {
-        let why = "the prefix is empty, so it would match every key and topic; nothing was deleted";
+        let why = "the prefix is empty, so it would match every key; nothing was deleted";
         return Err(Failure::new(Status::Usage, why));
     }
     let cluster = common.cluster.cluster()?;
@@ -60,7 +60,7 @@ pub(super) fn run(DelArgs { key: prefix, confirm, common, .. }: &DelArgs) -> Res
 }
 
 fn preview(prefix: &str, listed: &[(String, Slot)]) -> String {
-    let mut lines = vec![format!("Keys and topics that start with {prefix:?}: {}", listed.len())];
+    let mut lines = vec![format!("Keys that start with {prefix:?}: {}", listed.len())];
     lines.extend(listed.iter().take(SHOWN_NAMES_MAX).map(|(name, _)| format!("  {name}")));
     if listed.len() > SHOWN_NAMES_MAX {
         lines.push(format!("  and {} more", listed.len() - SHOWN_NAMES_MAX));
@@ -74,10 +74,11 @@ async fn delete_all(
     counts: &mut Counts,
 ) -> Result<(), Failure> {
     for (name, slot) in listed {
-        match client.delete_listed(name, *slot).await {
+        // The name of a register need not be a valid key, so `delete_if` could refuse it.
+        match client.write(name, Action::DeleteKey, Condition::LastSlot(*slot)).await {
             // It does not matter who has deleted the key.
             Ok(_) | Err(Error::Conflict { last_slot: None }) => counts.deleted += 1,
-            Err(Error::Conflict { .. }) => {
+            Err(Error::Conflict { .. } | Error::EventTopic(_)) => {
                 counts.skipped += 1;
                 // A closed standard error must not stop the remaining deletions.
                 let _ = writeln!(io::stderr(), "indelible: skipped {name} because it has changed");

@@ -22,8 +22,8 @@ use crate::services::kv::Condition;
 /// and ._:/- characters, as in app/db/host. The cluster must run the `all` service, but needs no
 /// gateway. With TLS, `put` and `del` require an admin's certificate.
 ///
-/// Keys and event topics share one namespace: `list` also shows topics, and `del` deletes a topic's
-/// whole history.
+/// Keys share one namespace with event topics, but these commands leave event topics alone. Only
+/// `del --topic` deletes one.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -43,9 +43,9 @@ enum KvCommand {
     Put(PutArgs),
     #[command(about = "Print the value of a key, or all values under a prefix")]
     Get(GetArgs),
-    #[command(about = "Delete a key, a topic with its whole history, or everything under a prefix")]
+    #[command(about = "Delete a key, or all keys under a prefix")]
     Del(DelArgs),
-    #[command(about = "List keys and topics")]
+    #[command(about = "List keys")]
     List(ListArgs),
     #[command(about = "Print the current values, and then each change")]
     Watch(WatchArgs),
@@ -56,8 +56,9 @@ enum KvCommand {
 /// The value is stored exactly as given, including any trailing newline. The write is applied only
 /// once, even if the leader fails. Nothing is printed unless you pass --json.
 ///
-/// Exit status: 1 if the --if-last condition is false; 69 if the cluster did not respond, in which
-/// case the write may or may not have been applied.
+/// Exit status: 1 if the --if-last condition is false; 64 if the value is invalid, or if KEY is an
+/// event topic; 69 if the cluster did not respond, in which case the write may or may not have been
+/// applied.
 #[derive(clap::Args)]
 struct PutArgs {
     /// Key to write
@@ -66,10 +67,20 @@ struct PutArgs {
     /// must not be empty. If the value starts with a dash, put -- before it
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
+    /// Type of the value. By default, a key keeps its type, and a new key holds text. A JSON value
+    /// must be valid JSON
+    #[arg(long = "type", env = "INDELIBLE_TYPE", value_name = "TYPE")]
+    value_type: Option<ValueType>,
     #[command(flatten)]
     condition: ConditionArgs,
     #[command(flatten)]
     common: CommonArgs,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum ValueType {
+    Text,
+    Json,
 }
 
 /// Print the value of a key, or all values under a prefix.
@@ -78,10 +89,10 @@ struct PutArgs {
 /// control characters are escaped. With --json, the output includes the slot for --if-last.
 ///
 /// With --prefix, each line is `KEY VALUE`, escaped as in `watch`. It is not an error if no key
-/// matches. The read is atomic only if it covers at most 1,000 names, about 256 KiB, and fewer than
-/// 32 event topics.
+/// matches. All values are from one moment, however many there are.
 ///
-/// Exit status: 1 if the key does not exist; 69 if the cluster did not respond.
+/// Exit status: 1 if the key does not exist; 64 if KEY is an event topic; 69 if the cluster did not
+/// respond.
 #[derive(clap::Args)]
 struct GetArgs {
     /// Key to read
@@ -93,28 +104,30 @@ struct GetArgs {
     common: CommonArgs,
 }
 
-/// Delete a key, a topic with its whole history, or everything under a prefix.
+/// Delete a key, or all keys under a prefix.
 ///
-/// Keys and event topics share one namespace, so if KEY is a topic, all of its events are deleted.
-/// Deleting a key that does not exist succeeds.
+/// Deleting a key that does not exist succeeds. If KEY is an event topic, nothing is deleted unless
+/// you pass --topic.
 ///
-/// With --prefix, `del` lists the keys and event topics that start with KEY. Note that `app` also
-/// matches `apple`. It shows the count and the first ten names, and asks for confirmation; a script
-/// must pass --yes. It then deletes them one by one, and skips any that have changed since they
-/// were listed. It prints how many it deleted and skipped. If the command is interrupted, run it
-/// again.
+/// With --prefix, `del` lists the keys that start with KEY, so `app` also matches `apple`. It shows
+/// the count and the first ten names, and asks for confirmation; a script must pass --yes. It then
+/// deletes them one by one, and skips any that have changed since they were listed. It prints how
+/// many it deleted and skipped. If the command is interrupted, run it again.
 ///
 /// Exit status: 1 if the --if-last condition is false, if a changed key was skipped, or if you
-/// declined; 69 if the cluster did not respond, in which case the key may or may not have been
-/// deleted.
+/// declined; 64 if KEY is an event topic; 69 if the cluster did not respond, in which case the key
+/// may or may not have been deleted.
 #[derive(clap::Args)]
 struct DelArgs {
     /// Key to delete
     key: String,
-    // There is no environment variable, which would turn `kv del app` into a mass deletion.
-    /// Delete every key that starts with KEY, and every such event topic with its whole history
+    // These flags have no environment variables, which would widen an existing `kv del app`.
+    /// Delete every key that starts with KEY
     #[arg(long, conflicts_with = "if_last")]
     prefix: bool,
+    /// Delete the topic KEY with all of its events
+    #[arg(long, conflicts_with = "prefix")]
+    topic: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -123,10 +136,9 @@ struct DelArgs {
     common: CommonArgs,
 }
 
-/// List keys and topics.
+/// List keys.
 ///
-/// Prints one key per line, in sorted order. Keys and event topics share one namespace, so the list
-/// includes topics.
+/// Prints one key per line, in sorted order. Event topics are not listed.
 #[derive(clap::Args)]
 struct ListArgs {
     /// List only the keys that start with this text
@@ -178,6 +190,7 @@ pub(super) fn run(args: &KvArgs) -> Result<(), Failure> {
         KvCommand::Get(args) if args.prefix => commands::get_prefix(args),
         KvCommand::Get(args) => commands::get(args),
         KvCommand::Del(args) if args.prefix => delete_prefix::run(args),
+        KvCommand::Del(args) if args.topic => commands::delete_topic(args),
         KvCommand::Del(args) => commands::delete(args),
         KvCommand::List(args) => commands::list(args),
         KvCommand::Watch(args) => commands::watch(args),

@@ -93,9 +93,10 @@ impl SharedPages {
             sleep_until(over_at).await;
             round = self.round.lock().await;
         }
-        // A later command may hide an entry, so cached pages expire soon after the next command.
+        // A later command may hide an entry, and a replaced value expires even on an idle node, so
+        // cached pages last only briefly.
         let applied = *self.applied.borrow();
-        if applied > round.end && (first >= round.end || round.began.elapsed() >= 2 * ROUND_MAX) {
+        if applied > round.end && first >= round.end || round.began.elapsed() >= 2 * ROUND_MAX {
             *round = Round::new(applied);
         }
         let page = match round.pages.iter().find(|page| page.first == first) {
@@ -168,6 +169,15 @@ mod tests {
         pages.round.lock().await.began -= 2 * ROUND_MAX;
         publish.send_replace(Slot(2));
         assert_eq!((old.next, pages.page(Slot(0)).await.expect("a page").next), (Slot(1), Slot(2)));
+    }
+
+    /// Fails if an idle node serves a cached page after a value in it has expired.
+    #[tokio::test]
+    async fn shared_pages_expire_on_an_idle_node() {
+        let (pages, _publish) = node();
+        let old = pages.page(Slot(0)).await.expect("a page");
+        pages.round.lock().await.began -= 2 * ROUND_MAX;
+        assert!(!Arc::ptr_eq(&old, &pages.page(Slot(0)).await.expect("a page")));
     }
 
     /// Fails if a few readers wait, or if many wait without a limit.

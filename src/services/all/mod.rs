@@ -8,6 +8,8 @@
 //! | `refusal` | the reasons for which the room refuses a command |
 //! | `fold` | the comparison of names and of search terms |
 //! | [`topics`] | the commands, queries, answers, archive entries and limits of topics |
+//! | `consistent_read` | a read of many topics or keys as of one slot |
+//! | `json` | the limit on the nesting of JSON data |
 //! | [`deadline`] | commands that have no effect after a deadline |
 //! | [`client`] | typed calls to the room |
 //! | [`kv`] | the key-value client, which is built on topics |
@@ -52,8 +54,10 @@
 //! limits for names, hidden lines and open polls.
 
 pub(crate) mod client;
+pub(crate) mod consistent_read;
 pub(crate) mod deadline;
 pub(crate) mod fold;
+pub(crate) mod json;
 pub mod kv;
 mod machine;
 pub(crate) mod messages;

@@ -7,6 +7,14 @@
 //! A reader is told exactly when it has missed something: of a cut by [`Answer::Gone`], and of a
 //! deletion by its [`Deletion`].
 //!
+//! From version 4 on, a name is of one of three kinds:
+//!
+//! | kind | definition | key commands |
+//! |---|---|---|
+//! | key | [`Action::Put`] has marked it | apply; it takes only events that are kept |
+//! | register | it has no mark, and its last event is kept | apply; a put makes it a key |
+//! | event topic | any other name | are refused, or skip it |
+//!
 //! Commands and entries are stored, so variants never change, and new variants go at the end.
 
 use bytes::Bytes;
@@ -41,6 +49,9 @@ pub(crate) const PRODUCERS_MAX: usize = 20_000;
 /// The log time for which a producer is remembered after its last event: one hour.
 pub(crate) const PRODUCER_TTL_MS: u64 = 60 * 60 * 1000;
 
+/// The longest time for which a reader with a position gets a replaced value: one minute.
+pub(crate) const REPLACED_TTL_MS: u64 = 60 * 1000;
+
 /// A command for topics. Only admins may send it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
@@ -48,8 +59,10 @@ pub(crate) enum Command {
     Append(Append),
     /// Forgets a topic, so that no read returns its events: [`Reply::Done`].
     Delete { topic: String },
-    /// Any write, from version 3 on: [`Reply::Said`].
+    /// Any write to a topic, from version 3 on: [`Reply::Said`].
     Write(Write),
+    /// A write whose action [is for keys](Action::is_for_keys), from version 4 on: [`Reply::Said`].
+    Key(Write),
 }
 
 /// A change of a topic, with the conditions of an [`Append`].
@@ -69,6 +82,42 @@ pub(crate) enum Action {
     /// Appends an event that retention spares while it is the topic's last one.
     Keep(Data),
     Delete,
+    /// Like `Keep`, but marks the name as a key. Readers lose this value once it is replaced.
+    Put(Data),
+    /// Like `Put`, with the type of the current value. Here, `is_json` says that the bytes are
+    /// valid JSON, since the state machine does not parse them.
+    PutSameType(Data),
+    /// Deletes a key or a register.
+    DeleteKey,
+}
+
+/// The action that has written an event. Version 4 records it in a byte after the archive entry,
+/// unless it is `Append`. Readers never get that byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A plain append, or any action before version 4.
+    Append = 0,
+    Keep = 1,
+    Put = 2,
+}
+
+/// The fields of an archived [`Event`] that a scan needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EventHead<'a> {
+    pub(crate) time_ms: u64,
+    pub(crate) topic: &'a str,
+    pub(crate) is_json: bool,
+    pub(crate) origin: Origin,
+    /// The entry without its origin.
+    pub(crate) event: &'a [u8],
+}
+
+/// The names that a read covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Scope {
+    All,
+    /// Keys and registers. Before version 4, every name.
+    Keys,
 }
 
 /// A new event, with the conditions under which it is added.
@@ -149,6 +198,18 @@ pub(crate) enum Refusal {
         KEPT_BYTES_MAX >> 20
     )]
     TooMuchKept,
+    #[error(
+        "this name belongs to an event topic, not to a key; choose a different name, or use the \
+         topic routes"
+    )]
+    EventTopic,
+    #[error(
+        "this name belongs to a key, which retention must not remove; write it with PUT \
+         /v1/kv/KEY, or append with `keep=true`"
+    )]
+    IsKey,
+    #[error("the key holds JSON, and the new value is not valid JSON")]
+    NotJson,
 }
 
 /// An event, as the archive holds it.
@@ -197,6 +258,17 @@ pub(crate) enum Query {
     Read { topics: Selection, cursor: Cursor, limit: u32 },
     /// Asks for the last event of each topic whose name comes after this one: [`Answer::Last`].
     Last { topics: Selection, after: String },
+    /// Like `List`, in [`Scope::Keys`].
+    Keys { topics: Selection, after: String },
+    /// Like `Last`, in [`Scope::Keys`]. Exactly one name may also get [`Answer::EventTopic`].
+    Values { topics: Selection, after: String },
+    /// Asks which of these exact names are outside [`Scope::Keys`]: [`Answer::Topics`].
+    EventTopics { topics: Selection },
+    /// Like `Read`, without any replaced value below the slot `below`.
+    Current { topics: Selection, cursor: Cursor, limit: u32, below: Slot },
+    /// Asks for the changes that bring the answers to `Last` or `Values` up to date:
+    /// [`Answer::CatchUp`] or [`Answer::Gone`]. An event outside the scope comes as a deletion.
+    CatchUp { topics: Selection, scope: Scope, from: Slot },
 }
 
 /// The state of a reader.
@@ -225,8 +297,7 @@ pub(crate) struct Page {
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The bytes are not a query, or version 2 is not active. Released nodes give this answer to
-    /// the queries that they lack.
+    /// The bytes are not a query, or version 2 is not active. See also [`Query::fallback`].
     Unreadable,
     /// Holds the number of an answer that no longer exists.
     Retired,
@@ -252,6 +323,14 @@ pub(crate) enum Answer {
         events: Vec<(Slot, Event)>,
         has_more: bool,
         end: Slot,
+    },
+    /// The name is not a key or a register.
+    EventTopic,
+    /// The page omits events that were deleted or have expired since. The changes that supersede
+    /// them lie below `settled`, so a reader that stops earlier may have an inconsistent state.
+    CatchUp {
+        page: Page,
+        settled: Slot,
     },
 }
 
@@ -307,8 +386,41 @@ impl From<Write> for Command {
             Write {
                 action: Action::Delete, topic, once: None, if_last: None, fence: None, ..
             } => Command::Delete { topic },
+            write if write.action.is_for_keys() => Command::Key(write),
             write => Command::Write(write),
         }
+    }
+}
+
+impl Action {
+    /// Whether the action is one of the key commands, which leave event topics alone.
+    pub(crate) fn is_for_keys(&self) -> bool {
+        matches!(self, Action::Put(_) | Action::PutSameType(_) | Action::DeleteKey)
+    }
+
+    pub(crate) fn is_deletion(&self) -> bool {
+        matches!(self, Action::Delete | Action::DeleteKey)
+    }
+}
+
+impl Write {
+    /// Returns the write to send instead, if this reply says that version 4 was not active.
+    pub(crate) fn fallback(self, slot: Slot, reply: &[u8]) -> Option<Write> {
+        if !self.action.is_for_keys() {
+            return None;
+        }
+        let action = match (Reply::decode(slot, reply)?, self.action) {
+            // A new cluster is about to activate version 4, and its keys must get their mark.
+            (Reply::Inactive(_), action) => action,
+            // The cluster is being upgraded, and treats a key as a register until then.
+            (Reply::Refused(super::Refusal::Unreadable), action) => match action {
+                Action::Put(data) => Action::Keep(data),
+                Action::PutSameType(data) => Action::Keep(Data { is_json: false, ..data }),
+                _ => Action::Delete,
+            },
+            _ => return None,
+        };
+        Some(Write { action, ..self })
     }
 }
 
@@ -334,15 +446,53 @@ impl Event {
 
     /// Decodes an archive entry; `None` if it is no event of a topic.
     pub(crate) fn decode(entry: &[u8]) -> Option<Event> {
-        decode(entry)
+        decode(EventHead::of(entry)?.event)
     }
 
     /// Returns the time and the topic of an archive entry, without copying anything.
     pub(crate) fn peek(entry: &[u8]) -> Option<(u64, &str)> {
-        let (time_ms, topic, ..): (u64, &str, &[u8], bool, &[u8]) =
-            codec::decode_borrowed(entry.strip_prefix(&[TOPIC])?).ok()?;
-        Some((time_ms, topic))
+        EventHead::of(entry).map(|head| (head.time_ms, head.topic))
     }
+}
+
+impl Origin {
+    /// Returns the archive entry for an encoded event.
+    pub(crate) fn add_to(self, event: Bytes) -> Bytes {
+        match self {
+            Origin::Append => event,
+            Origin::Keep | Origin::Put => [&event[..], &[self as u8]].concat().into(),
+        }
+    }
+}
+
+impl<'a> EventHead<'a> {
+    /// Reads an archive entry without copying anything; `None` if it is no event of a topic.
+    pub(crate) fn of(entry: &'a [u8]) -> Option<EventHead<'a>> {
+        let (time_ms, rest) = entry.strip_prefix(&[TOPIC])?.split_first_chunk()?;
+        let (topic, rest) = split_field(rest)?;
+        let (_sender, rest) = split_field(rest)?;
+        let (is_json, rest) = rest.split_first()?;
+        let (_data, rest) = split_field(rest)?;
+        let origin = match rest {
+            [] => Origin::Append,
+            [1] => Origin::Keep,
+            [2] => Origin::Put,
+            _ => return None,
+        };
+        Some(EventHead {
+            time_ms: u64::from_le_bytes(*time_ms),
+            topic: std::str::from_utf8(topic).ok()?,
+            is_json: *is_json != 0,
+            origin,
+            event: &entry[..entry.len() - rest.len()],
+        })
+    }
+}
+
+/// Splits off a string or a byte string, which the codec writes after its length.
+fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?)
 }
 
 impl Deletion {
@@ -373,12 +523,23 @@ impl Change {
         let event = Event::decode(entry).map(Change::Event);
         event.or_else(|| Deletion::decode(entry).map(Change::Deletion))
     }
+
+    pub(crate) fn topic(&self) -> &str {
+        match self {
+            Change::Event(Event { topic, .. }) | Change::Deletion(Deletion { topic, .. }) => topic,
+        }
+    }
 }
 
 impl Cursor {
     /// Returns the cursor of a reader that has named no position, and so has missed nothing.
     pub(crate) fn new_reader(from: Option<Slot>) -> Cursor {
         Cursor { from, known_loss: Slot(u64::MAX) }
+    }
+
+    /// Whether the reader has named no position.
+    pub(crate) fn is_new(self) -> bool {
+        self.known_loss == Slot(u64::MAX)
     }
 
     /// Returns the cursor of a reader that needs all changes from a slot on.
@@ -426,5 +587,22 @@ impl Query {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Query> {
         decode(bytes)
+    }
+
+    /// Returns the query to send after [`Answer::Unreadable`], which a node that does not know
+    /// version 4 gives during an upgrade. Until that version is active, both mean the same.
+    pub(crate) fn fallback(self) -> Option<Query> {
+        Some(match self {
+            Query::Keys { topics, after } => Query::List { topics, after },
+            Query::Values { topics, after } => Query::Last { topics, after },
+            Query::EventTopics { .. } => {
+                Query::List { topics: Selection(Vec::new()), after: String::new() }
+            }
+            Query::Current { topics, cursor, limit, .. } => Query::Read { topics, cursor, limit },
+            Query::CatchUp { topics, from, .. } => {
+                Query::Read { topics, cursor: Cursor::at(from), limit: u32::MAX }
+            }
+            _ => return None,
+        })
     }
 }

@@ -77,7 +77,7 @@ impl Appender {
                 }
             }
             Err(Refusal::NotLast { last }) => self.last = last,
-            Err(Refusal::NotHeld { .. }) => (),
+            Err(Refusal::NotHeld { .. } | Refusal::EventTopic | Refusal::IsKey) => (),
             Err(_) => (self.producer, self.seq) = (ProducerId(self.producer.0 + 1), 0),
         }
         self.pending = None;
@@ -91,13 +91,19 @@ impl Appender {
             }
             // Retention passes the last events of these topics.
             (_, 2) => (format!("rare.{}", self.rng.u8(0..4)), None),
+            (_, 3) => (format!("key.{}", self.rng.u8(0..2)), None),
             _ => (REGISTER.to_owned(), None),
         };
         let data = Data { is_json: true, bytes: self.seq.to_string().into() };
-        let action = match self.rng.u8(0..6) {
-            0 => Action::Delete,
-            1 | 2 => Action::Keep(data),
-            _ => Action::Append(data),
+        let action = match (self.rng.u8(0..6), topic.starts_with("key.")) {
+            (0, _) => Action::Delete,
+            (1 | 2, false) => Action::Keep(data),
+            (_, false) => Action::Append(data),
+            // These names keep changing between keys, registers and event topics.
+            (1, true) => Action::Keep(data),
+            (2, true) if self.rng.bool() => Action::DeleteKey,
+            (2, true) => Action::Append(data),
+            (_, true) => Action::Put(data),
         };
         Write {
             by: Actor::new("appender", Proof::Token),

@@ -9,6 +9,7 @@
 //! - *Exactly once*: the events of a producer have the numbers 1, 2, 3, and a retry gets the slot
 //!   of its first copy.
 //! - *Deadlines*: no command is applied after its deadline, and none is refused before it.
+//! - *Kinds*: no key command changes an event topic, and a key takes only kept events.
 //! - *Refusals* are true.
 //!
 //! Deletions are writes, and meet the same conditions. `readers` has the invariants of reads.
@@ -68,7 +69,7 @@ pub(crate) fn write_of(command: &[u8]) -> Option<(u64, Write)> {
     let (deadline_ms, command) = service_tag::split_deadline(command);
     let write = match Command::decode(command)? {
         Command::Append(append) => append.into(),
-        Command::Write(write) => write,
+        Command::Write(write) | Command::Key(write) => write,
         Command::Delete { .. } => return None,
     };
     Some((deadline_ms?, write))
@@ -127,8 +128,18 @@ impl TopicChecker {
                          holder"
                     );
                 }
+                let may_be_missing = is_last(None);
+                let is_on_event_topic = write.action.is_for_keys() && topic.has_plain_events();
+                let exposes_key = matches!(write.action, Action::Append(_)) && topic.is_key();
+                assert!(
+                    (may_be_missing || !is_on_event_topic) && !exposes_key,
+                    "invariant `kinds` violated: the write in slot {slot} does not suit its name"
+                );
                 produced.push(slot);
-                topic.record(slot, &write.action);
+                // Retention has ended such a topic, so the deletion of a key has found nothing.
+                if !(is_on_event_topic && write.action == Action::DeleteKey) {
+                    topic.record(slot, &write.action);
+                }
                 ("event", true)
             }
             Err(Refusal::NotLast { last }) => {
@@ -139,6 +150,13 @@ impl TopicChecker {
                 let is_deletion = write.action == Action::Delete;
                 let outcome = if is_deletion { "deposed deletion" } else { "not held" };
                 (outcome, seq > count && !is_held && is_last(last))
+            }
+            Err(Refusal::EventTopic) => (
+                "event topic",
+                seq > count && write.action.is_for_keys() && topic.has_plain_events(),
+            ),
+            Err(Refusal::IsKey) => {
+                ("key", seq > count && matches!(write.action, Action::Append(_)) && topic.is_key())
             }
             // The remaining refusals are those of late copies.
             Err(Refusal::OutOfSequence { last }) => {
@@ -163,16 +181,14 @@ impl TopicChecker {
         if reference.applied() != slot.next() {
             return;
         }
-        let model = &self.model;
-        let view = View { machine: reference.machine(), archive: reference.archive(), model };
         // A generator of its own, so that reads change no other draw.
-        self.readers.step(&view, &mut Rng::with_seed((clock << 32) ^ slot.0));
+        let mut rng = Rng::with_seed((clock << 32) ^ slot.0);
+        self.readers.step(&View::new(reference, &self.model, rng.bool()), &mut rng);
     }
 
     /// Checks at the end of a run that reading each topic gives its acknowledged events.
     pub(super) fn check_at_end(&self, reference: &Reference) {
-        let model = &self.model;
-        View { machine: reference.machine(), archive: reference.archive(), model }.check_all();
+        View::new(reference, &self.model, false).check_all();
     }
 }
 
@@ -212,6 +228,10 @@ mod tests {
             "spared",
             "resumed in the cut",
             "deposed deletion",
+            "event topic",
+            "key",
+            "replaced value",
+            "omitted value",
         ]);
         let mut scenario = Scenario::calm(3, 64);
         scenario.storm_ticks *= 2;

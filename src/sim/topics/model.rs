@@ -14,6 +14,8 @@ pub(super) struct Topic {
     events: Vec<Slot>,
     /// Whether the last event was appended as a kept one.
     is_kept: bool,
+    /// The slots of those events that a put has written. A name with any is a key.
+    puts: Vec<Slot>,
     /// The slots of the deletions that have found events.
     pub(super) deletions: Vec<Slot>,
 }
@@ -35,13 +37,36 @@ impl Model {
 
 impl Topic {
     pub(super) fn record(&mut self, slot: Slot, action: &Action) {
-        self.is_kept = matches!(action, Action::Keep(_));
-        if *action != Action::Delete {
+        self.is_kept = matches!(action, Action::Keep(_) | Action::Put(_));
+        if matches!(action, Action::Put(_)) {
+            self.puts.push(slot);
+        }
+        if !action.is_deletion() {
             self.events.push(slot);
         } else if !self.events.is_empty() {
             self.events.clear();
+            self.puts.clear();
             self.deletions.push(slot);
         }
+    }
+
+    pub(super) fn is_key(&self) -> bool {
+        !self.puts.is_empty()
+    }
+
+    /// Whether this is an event topic, unless retention has ended it.
+    pub(super) fn has_plain_events(&self) -> bool {
+        !self.events.is_empty() && !self.is_kept
+    }
+
+    /// Whether the event in this slot is a value that a put has written and that was replaced.
+    pub(super) fn is_replaced_value(&self, slot: Slot) -> bool {
+        self.puts.contains(&slot) && self.events.last() != Some(&slot)
+    }
+
+    /// Whether the event in this slot is the one that the last event has replaced.
+    pub(super) fn is_previous(&self, slot: Slot) -> bool {
+        self.events.iter().nth_back(1) == Some(&slot)
     }
 
     /// Whether a write may have found this last event. Nothing from `first` on was cut by then.

@@ -4,6 +4,9 @@
 //!   event and the last deletion of each topic.
 //! - *No false gap*: a reader that has missed nothing is not refused, and a whole topic does not
 //!   count as truncated.
+//! - *Old values*: nobody gets a deleted event or an expired value, and a reader without a position
+//!   gets no replaced value. Any other reader gets a value that was just replaced.
+//! - *Kinds*: a read of keys skips exactly the event topics.
 //!
 //! The readers ask the reference state, whose hash each node must have after any fault.
 
@@ -14,12 +17,13 @@ use fastrand::Rng;
 use super::model::{Model, Topic};
 use crate::paxos::Slot;
 use crate::rsm::{Archive, StateMachine};
-use crate::services::all::topics::{Answer, Change, Cursor, Page, Query, Selection};
+use crate::services::all::topics::{Answer, Change, Cursor, Event, Page, Query, Selection};
+use crate::sim::checks::divergence::Reference;
 use crate::wire::codec;
 
 /// The topics of the readers.
-const SELECTIONS: [&str; 6] =
-    ["register", "work.*", "rare.0", "rare.1,never", "rare.*,register", "*"];
+const SELECTIONS: [&str; 7] =
+    ["register", "work.*", "rare.0", "rare.1,never", "rare.*,register", "key.*", "*"];
 
 /// The number of readers of each selection. Each stays away four times as long as the one before.
 const ABSENCES: usize = 4;
@@ -36,9 +40,12 @@ pub(super) struct Readers {
 
 /// A state of the service, with the model of the same slot.
 pub(super) struct View<'a> {
-    pub(super) machine: &'a dyn StateMachine,
-    pub(super) archive: &'a Archive,
-    pub(super) model: &'a Model,
+    machine: &'a dyn StateMachine,
+    archive: &'a Archive,
+    model: &'a Model,
+    /// Whether the node's clock is past the expiry of all replaced values. Otherwise, it is before
+    /// all writes. Faults move log time at will, so unit tests check the times in between.
+    is_late: bool,
 }
 
 impl Readers {
@@ -55,19 +62,31 @@ impl Readers {
         let position = &mut self.positions[selected][absence];
         let outcomes = &mut self.outcomes;
         *position = match (*position, rng.u8(..16)) {
-            (None, 0..4) => Some(view.check_last_events(&topics)),
+            (None, 0..4) => {
+                view.check_values(&topics);
+                Some(view.check_last_events(&topics))
+            }
             (None, 4..8) => {
                 let from = view.check_newest(&topics, limit);
                 view.check_read(&topics, Cursor::new_reader(Some(from)), limit, outcomes)
             }
             (None, _) => view.check_read(&topics, Cursor::new_reader(None), limit, outcomes),
             (Some(_), 0) => None,
-            (Some(from), _) => view.check_read(&topics, Cursor::at(from), limit, outcomes),
+            (Some(from), _) => {
+                view.check_subscription(from);
+                view.check_read(&topics, Cursor::at(from), limit, outcomes)
+            }
         };
     }
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
+    /// Also sets the clock of the machine, which is no part of its state.
+    pub(super) fn new(reference: &'a Reference, model: &'a Model, is_late: bool) -> View<'a> {
+        reference.machine().set_clock(if is_late { u64::MAX } else { 0 });
+        View { machine: reference.machine(), archive: reference.archive(), model, is_late }
+    }
+
     /// Checks that a new reader gets all readable events of each topic.
     pub(super) fn check_all(&self) {
         self.check_edges_of_losses();
@@ -150,7 +169,14 @@ impl View<'_> {
         let events = slots_of(true);
         let mut expected = self.readable(&selected);
         expected.retain(|slot| (from..*next).contains(slot));
-        assert_eq!(events, expected, "invariant `reads` violated: wrong events for {}", what());
+        for slot in expected.extract_if(.., |slot| is_replaced_value(&selected, *slot)) {
+            let is_given = events.contains(&slot);
+            self.check_replaced_value(&selected, slot, is_given, is_new);
+            outcomes.insert(if is_given { "replaced value" } else { "omitted value" });
+        }
+        let others = events.iter().copied().filter(|slot| !is_replaced_value(&selected, *slot));
+        let others: Vec<Slot> = others.collect();
+        assert_eq!(others, expected, "invariant `reads` violated: wrong events for {}", what());
         // A deletion before a new reader's first event does not concern it.
         let begin =
             if is_new { events.first().map_or(*next, |slot| first.max(*slot)) } else { from };
@@ -189,6 +215,54 @@ impl View<'_> {
         Some(*next)
     }
 
+    /// Checks whether a reader has rightly got a replaced value, or not got it.
+    fn check_replaced_value(&self, topics: &[&Topic], slot: Slot, is_given: bool, is_new: bool) {
+        let is_right = if is_new || self.is_late {
+            !is_given
+        } else {
+            // An older value may have expired by the log time of a later write.
+            is_given || !topics.iter().any(|topic| topic.is_previous(slot))
+        };
+        assert!(
+            is_right,
+            "invariant `old values` violated: the replaced value in slot {slot} was wrongly {}",
+            if is_given { "given to a reader" } else { "omitted" }
+        );
+    }
+
+    /// Checks the events in the first entries that a subscriber gets from a slot on.
+    fn check_subscription(&self, from: Slot) {
+        let first = self.archive.first();
+        for (slot, entry) in self.archive.page(from.max(first), 1024) {
+            let Some(event) = Event::decode(&entry) else { continue };
+            let topics = self.model.select(&Selection(vec![event.topic.clone()]));
+            let is_given = self.machine.shown(slot, entry) == event.encode();
+            if is_replaced_value(&topics, slot) {
+                self.check_replaced_value(&topics, slot, is_given, false);
+            } else {
+                assert_eq!(
+                    is_given,
+                    self.readable(&topics).contains(&slot),
+                    "invariant `old values` violated: a subscriber gets the event in slot {slot} \
+                     if and only if it is not deleted"
+                );
+            }
+        }
+    }
+
+    /// Checks the values of the keys and registers.
+    fn check_values(&self, topics: &Selection) {
+        let query = Query::Values { topics: topics.clone(), after: String::new() };
+        let found: Vec<Slot> = match self.ask(&query) {
+            Answer::Last { events, .. } => events.into_iter().map(|(slot, _)| slot).collect(),
+            _ => Vec::new(),
+        };
+        let kept = self.model.select(topics).into_iter().filter(|it| !it.has_plain_events());
+        let expected: Vec<Slot> =
+            kept.filter_map(|it| it.readable(self.archive.first()).last().copied()).collect();
+        assert_eq!(found, expected, "invariant `kinds` violated: wrong values for {topics:?}");
+    }
+
     /// Checks the last event of each topic, and returns the position from which to watch.
     fn check_last_events(&self, topics: &Selection) -> Slot {
         let query = Query::Last { topics: topics.clone(), after: String::new() };
@@ -209,7 +283,9 @@ impl View<'_> {
             panic!("cannot query the newest events of the topics {:?}", topics.0);
         };
         let count = if before.is_some() { slots.len() } else { limit as usize };
-        let expected = self.readable(&self.model.select(topics)).into_iter().rev().take(count);
+        let selected = self.model.select(topics);
+        let newest_first = self.readable(&selected).into_iter().rev();
+        let expected = newest_first.filter(|slot| !is_replaced_value(&selected, *slot)).take(count);
         assert_eq!(
             slots,
             expected.collect::<Vec<_>>(),
@@ -234,4 +310,8 @@ impl View<'_> {
         )
         .expect("an answer")
     }
+}
+
+fn is_replaced_value(topics: &[&Topic], slot: Slot) -> bool {
+    topics.iter().any(|topic| topic.is_replaced_value(slot))
 }

@@ -1,4 +1,5 @@
-//! Leaves the text of hidden lines and polls, and the events of deleted topics, out of a backup.
+//! Leaves out of a backup the text of hidden lines and polls, the events of deleted topics, and the
+//! replaced values of keys.
 //!
 //! A cut of the history also forgets what was hidden or deleted there. So all that a backup would
 //! keep of the cut history is erased as well: the newest entry, and the hashes of the others.
@@ -38,6 +39,8 @@ pub(crate) struct Erased {
     pub(crate) polls: u64,
     /// The number of events of deleted topics.
     pub(crate) events: u64,
+    /// The number of replaced values of keys.
+    pub(crate) values: u64,
 }
 
 /// A backup whose parts are held back until all its entries are erased.
@@ -63,8 +66,8 @@ impl Erasure {
         let service = &header.service;
         if table::named(service).is_none() {
             return Err(Error::Misfit(format!(
-                "cannot erase hidden data: this binary does not implement the service \
-                 {service:?}"
+                "cannot erase hidden data: this binary does not implement {}",
+                table::describe(service)
             )));
         }
         if service != all::NAME {
@@ -176,6 +179,15 @@ impl Eraser {
             self.erased.insert(slot.0);
             self.counts.events += u64::from(stand_in != entry);
             return stand_in;
+        }
+        if self.all.is_replaced_value(slot, &entry) {
+            self.erased.insert(slot.0);
+            self.counts.values += 1;
+            return self.stand_in(&entry);
+        }
+        // A subscriber's copy lacks the origin, by which a value is known after its replacement.
+        if topics::Event::peek(&entry).is_some() {
+            return entry;
         }
         if let Some(Event::Opened(poll)) = Event::decode(&entry) {
             self.without_entry.remove(&poll.id.0);

@@ -112,6 +112,7 @@ pub(super) async fn deletions() -> Result<(), Failed> {
     let mut live = http.stream("/v1/topics/order.*/events").await?;
     let start = live.event().await?;
     let last = http.publish("order.1", "1").await?;
+    live.event().await?;
     let token = http.call("PUT /v1/locks/l/holds/1?ttl_ms=600000").await?.ok()["token"].clone();
     http.call("DELETE /v1/topics/order.1?if_last=none").await?.fails("412 not_last");
     let fenced = format!("DELETE /v1/topics/order.1?lock=l&token={token}");
@@ -122,7 +123,6 @@ pub(super) async fn deletions() -> Result<(), Failed> {
     http.call(&fenced).await?.fails("412 not_held");
     let retry = keyed.call(&format!("{fenced}&if_last={last}")).await?;
 
-    live.event().await?;
     let deleted = live.event().await?;
     assert_eq!((deleted.name.as_str(), &deleted.data["topic"]), ("deleted", &json!("order.1")));
     let header = format!("indelible-slot: {}\r\n", deleted.data["slot"]);

@@ -155,7 +155,7 @@ const WAITS: &str = "the cluster's clock jumped forward by 365 days";
 async fn bad_time_server() -> Result<(), Failed> {
     let leaping = LeapingCluster::running(3).await?;
     let cluster = &leaping.cluster;
-    until("version 3", async || Ok(output(cluster, "status")?.contains("version 3 is active")))
+    until("version 4", async || Ok(output(cluster, "status")?.contains("version 4 is active")))
         .await?;
     output(cluster, "retention --yes --max-age=90d")?;
     let lines = cluster.send("minutes\n")?;

@@ -250,7 +250,7 @@ fn nested_job(file: &Path, own: &str, inner: &str) -> Result<Holder, Failed> {
 /// spelled out, or if another command than the last one gives up.
 async fn nested_cycles() -> Result<(), Failed> {
     let cluster = TestCluster::running(1, &[]).await?;
-    until_version(&cluster, 3).await?;
+    until_version(&cluster, 4).await?;
     for how in ["", "-w 10m"] {
         close_cycle(&cluster.cluster_file(), how).await?;
     }

@@ -1,4 +1,4 @@
-//! Pages through the topics or keys that a caller may read, in the order of their names.
+//! Pages through the topics that a caller may read, in the order of their names.
 //!
 //! Invariant: a page reveals no name that the caller may not read, not even as its cursor.
 
@@ -10,20 +10,20 @@ use super::super::rights::{Access, Area};
 type Named<T> = Vec<(String, T)>;
 
 /// The cluster's answer to one query, which may include names that the caller may not read.
-pub(in super::super) struct Batch<T> {
-    pub(in super::super) items: Named<T>,
-    pub(in super::super) has_more: bool,
+pub(super) struct Batch<T> {
+    pub(super) items: Named<T>,
+    pub(super) has_more: bool,
 }
 
 /// A page for one caller.
-pub(in super::super) struct Listing<T> {
-    pub(in super::super) items: Named<T>,
+pub(super) struct Listing<T> {
+    pub(super) items: Named<T>,
     /// The name after which the next page begins, or `None` on the last page.
-    pub(in super::super) next: Option<String>,
+    pub(super) next: Option<String>,
 }
 
 /// Returns the page that follows the name `after`. `ask` returns the batch that follows a name.
-pub(in super::super) async fn readable_page<T, F: Future<Output = Result<Batch<T>, Error>>>(
+pub(super) async fn readable_page<T, F: Future<Output = Result<Batch<T>, Error>>>(
     caller: &Caller,
     mut after: String,
     ask: impl Fn(String) -> F,

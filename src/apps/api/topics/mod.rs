@@ -1,7 +1,9 @@
 //! The routes for topics, on `all` clusters: `write` appends and deletes, `read` reads and lists,
-//! `pages` fills the pages of calls and streams, and `listing` filters lists by permission.
+//! `pages` fills the pages of calls and streams, `latest` fills those of last events and of keys,
+//! and `listing` filters lists by permission.
 
-pub(super) mod listing;
+pub(super) mod latest;
+mod listing;
 mod pages;
 pub(super) mod read;
 pub(super) mod write;
@@ -12,23 +14,38 @@ use super::service::{ServiceClient, decode};
 use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, Selection};
 
 /// Sends a query about topics. An answer that refuses the query becomes an error.
-pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
-    match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
-        Answer::Unreadable => Err(Code::Unsupported.with(
+pub(super) async fn ask(service: &ServiceClient, mut query: Query) -> Result<Answer, Error> {
+    let unsupported = || {
+        Code::Unsupported.with(
             "topics and `since_ms` are unavailable until the cluster finishes upgrading to service \
              version 2; upgrade all members and make sure that they are running",
-        )),
-        Answer::Gone { first } => Err(Error::events_gone(first)),
-        answer => Ok(answer),
+        )
+    };
+    loop {
+        match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
+            Answer::Unreadable => query = query.fallback().ok_or_else(unsupported)?,
+            Answer::Gone { first } => return Err(Error::events_gone(first)),
+            Answer::EventTopic => return Err(Refusal::EventTopic.into()),
+            answer => return Ok(answer),
+        }
     }
 }
 
 fn kind_of(query: &Query) -> QueryKind {
     let is_one = |names: &[String]| matches!(names, [name] if !name.ends_with('*'));
     match query {
-        Query::Last { topics, .. } if is_one(&topics.0) => QueryKind::Item,
-        Query::Last { .. } | Query::List { .. } => QueryKind::List,
-        Query::Read { cursor, .. } => QueryKind::Forward(cursor.from.unwrap_or_default()),
+        Query::Last { topics, .. } | Query::Values { topics, .. } if is_one(&topics.0) => {
+            QueryKind::Item
+        }
+        Query::Last { .. }
+        | Query::Values { .. }
+        | Query::List { .. }
+        | Query::Keys { .. }
+        | Query::EventTopics { .. } => QueryKind::List,
+        Query::Read { cursor, .. } | Query::Current { cursor, .. } => {
+            QueryKind::Forward(cursor.from.unwrap_or_default())
+        }
+        Query::CatchUp { from, .. } => QueryKind::Forward(*from),
         Query::Retired | Query::Before { .. } | Query::Since { .. } => QueryKind::History,
     }
 }
@@ -51,7 +68,9 @@ impl From<Refusal> for Error {
         let with = |code: Code| code.with(refusal.to_string());
         match refusal {
             Refusal::Room(refusal) => refusal.into(),
-            Refusal::BadName => with(Code::BadRequest),
+            Refusal::BadName | Refusal::NotJson => with(Code::BadRequest),
+            Refusal::EventTopic => with(Code::NotAKey),
+            Refusal::IsKey => with(Code::IsKey),
             Refusal::TooManyProducers => with(Code::Limit),
             Refusal::TooManyTopics | Refusal::TooMuchKept => {
                 Error { is_store_full: true, ..with(Code::Limit) }
@@ -104,6 +123,7 @@ mod tests {
         let cursor = Cursor::new_reader(None);
         let cases = [
             (last("a"), QueryKind::Item),
+            (Query::Values { topics: topics("a"), after: String::new() }, QueryKind::Item),
             (last("a,b"), QueryKind::List),
             (last("a*"), QueryKind::List),
             (Query::List { topics: topics("*"), after: String::new() }, QueryKind::List),

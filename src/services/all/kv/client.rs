@@ -1,5 +1,6 @@
 //! The key-value client, which translates each call into a command or a query for topics.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use super::{Error, KeyValue, Watch, check_key, check_value, select_prefix};
 use crate::client::{self, Client, ErrorKind, Options, Refused};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
+use crate::services::all::consistent_read::ConsistentRead;
 use crate::services::all::topics::{
-    Action, Answer, Command, Data, Query, Refusal, Selection, Write,
+    Action, Answer, Change, Command, Data, Query, Refusal, SELECTED_MAX, Scope, Selection, Write,
 };
 use crate::services::all::{self, Actor, Proof, Reply};
 use crate::wire::codec;
@@ -25,6 +27,9 @@ const REJECTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// even if the leader fails. With [TLS](crate::net::tls), writes require an admin's certificate.
 /// After an error of the kind [`ErrorKind::SessionEnded`] or a permanent [`Error::Rejected`], open
 /// a new client.
+///
+/// Keys share one namespace with topics. A call for one key fails with [`Error::EventTopic`] if the
+/// name belongs to an event topic, and calls for a prefix skip event topics.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -63,10 +68,10 @@ pub enum Condition {
     LastSlot(Slot),
 }
 
-/// The current values of some keys, sorted by key.
+/// The values of some keys at one moment.
 pub(super) struct Values {
-    pub(super) values: Vec<KeyValue>,
-    /// A slot from which the log has every change that the values lack.
+    pub(super) values: BTreeMap<String, KeyValue>,
+    /// The slot from which the log has exactly the changes that the values lack.
     pub(super) changes_from: Slot,
 }
 
@@ -93,26 +98,27 @@ impl KvClient {
     /// Fails if the key is invalid, or if the cluster is unavailable.
     pub async fn get(&self, key: &str) -> Result<Option<KeyValue>, Error> {
         check_key(key)?;
-        let query = Query::Last { topics: Selection(vec![key.to_owned()]), after: String::new() };
-        let Answer::Last { mut events, .. } = self.query(&query).await? else {
-            return Err(Error::Unreadable);
-        };
-        Ok(events.pop().map(|(slot, event)| KeyValue::new(slot, event)))
+        let query = Query::Values { topics: Selection(vec![key.to_owned()]), after: String::new() };
+        match self.query(query).await? {
+            Answer::Last { mut events, .. } => {
+                Ok(events.pop().map(|(slot, event)| KeyValue::new(slot, event)))
+            }
+            Answer::EventTopic => Err(Error::EventTopic(key.to_owned())),
+            _ => Err(Error::Unreadable),
+        }
     }
 
-    /// Returns the values of the keys and topics that start with `prefix`, sorted by key.
-    ///
-    /// The read is atomic only if it fits one page: at most 1,000 names, about 256 KiB, and fewer
-    /// than 32 event topics. A larger read combines pages from different times.
+    /// Returns the values of the keys that start with `prefix`, sorted by key. All values are from
+    /// one moment, however many there are.
     ///
     /// # Errors
     ///
     /// Fails if the prefix is invalid, or if the cluster is unavailable.
     pub async fn get_prefix(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
-        Ok(self.read_values(&select_prefix(prefix)?).await?.values)
+        Ok(self.read_values(&select_prefix(prefix)?).await?.values.into_values().collect())
     }
 
-    /// Stores a value, and returns its slot.
+    /// Stores a value as text, and returns its slot.
     ///
     /// # Errors
     ///
@@ -135,11 +141,10 @@ impl KvClient {
         check_value(value.as_bytes())?;
         check_key(key)?;
         let data = Data { is_json: false, bytes: Bytes::copy_from_slice(value.as_bytes()) };
-        self.write(key, Action::Keep(data), condition).await
+        self.write(key, Action::Put(data), condition).await
     }
 
-    /// Deletes a key, or **the whole history of a topic** with this name. Returns the slot of the
-    /// deletion. Deleting a missing key succeeds.
+    /// Deletes a key, and returns the slot of the deletion. Deleting a missing key succeeds.
     ///
     /// # Errors
     ///
@@ -155,18 +160,11 @@ impl KvClient {
     /// Also fails with [`Error::Conflict`] if the condition is false.
     pub async fn delete_if(&self, key: &str, condition: Condition) -> Result<Slot, Error> {
         check_key(key)?;
-        self.write(key, Action::Delete, condition).await
+        self.write(key, Action::DeleteKey, condition).await
     }
 
-    /// Deletes an item of a [list](KvClient::list) unless it has changed. The item may be a topic
-    /// whose name is not a valid key.
-    #[cfg(feature = "cli")]
-    pub(crate) async fn delete_listed(&self, name: &str, slot: Slot) -> Result<Slot, Error> {
-        self.write(name, Action::Delete, Condition::LastSlot(slot)).await
-    }
-
-    /// Returns the keys and topics that start with `prefix` in sorted order, each with the slot of
-    /// its value. A long list takes several reads, so it is not an atomic snapshot.
+    /// Returns the keys that start with `prefix` in sorted order, each with the slot of its value.
+    /// A long list takes several reads, so it is not an atomic snapshot.
     ///
     /// # Errors
     ///
@@ -176,8 +174,8 @@ impl KvClient {
         let mut keys: Vec<(String, Slot)> = Vec::new();
         loop {
             let after = keys.last().map(|(key, _)| key.clone()).unwrap_or_default();
-            let query = Query::List { topics: selection.clone(), after };
-            let Answer::Topics { topics, has_more } = self.query(&query).await? else {
+            let query = Query::Keys { topics: selection.clone(), after };
+            let Answer::Topics { topics, has_more } = self.query(query).await? else {
                 return Err(Error::Unreadable);
             };
             keys.extend(topics);
@@ -187,7 +185,7 @@ impl KvClient {
         }
     }
 
-    /// Starts watching the keys and topics that start with `prefix`.
+    /// Starts watching the keys that start with `prefix`.
     ///
     /// # Errors
     ///
@@ -203,7 +201,13 @@ impl KvClient {
         self.session.leave().await;
     }
 
-    async fn write(&self, key: &str, action: Action, condition: Condition) -> Result<Slot, Error> {
+    /// Sends any write. The caller has checked the name and the data.
+    pub(crate) async fn write(
+        &self,
+        key: &str,
+        action: Action,
+        condition: Condition,
+    ) -> Result<Slot, Error> {
         let if_last = match condition {
             Condition::Always => None,
             Condition::Missing => Some(None),
@@ -213,32 +217,55 @@ impl KvClient {
         let by = Actor { is_moderator: true, ..Actor::new("", Proof::None) };
         // The session deduplicates retries, so the write needs no idempotency key.
         let write = Write { by, topic: key.to_owned(), action, once: None, if_last, fence: None };
-        decode_reply(&self.wait_for(self.session.call(Command::from(write).encode())).await?)
+        let send = |write| self.wait_for(self.session.call(Command::from(write).encode()));
+        let mut reply = send(write.clone()).await?;
+        if let Some(fallback) = reply.body.as_ref().and_then(|it| write.fallback(reply.slot, it)) {
+            reply = send(fallback).await?;
+        }
+        decode_reply(key, &reply)
     }
 
     pub(super) async fn read_values(&self, selection: &Selection) -> Result<Values, Error> {
-        let mut values: Vec<KeyValue> = Vec::new();
-        let mut first_end = None;
-        loop {
-            let after = values.last().map(|value| value.key.clone()).unwrap_or_default();
-            let query = Query::Last { topics: selection.clone(), after };
-            let Answer::Last { events, has_more, end } = self.query(&query).await? else {
-                return Err(Error::Unreadable);
-            };
-            values.extend(events.into_iter().map(|(slot, event)| KeyValue::new(slot, event)));
-            // The keys of the first page may change while the other pages are being read.
-            let changes_from = *first_end.get_or_insert(end);
-            if !has_more {
-                return Ok(Values { values, changes_from });
+        let mut read = ConsistentRead::after(String::new());
+        let mut values = BTreeMap::new();
+        while !read.is_finished() {
+            let answer = self.query(read.query(selection, Scope::Keys)).await?;
+            // Retention has removed changes that came during the read.
+            if matches!(answer, Answer::Gone { .. }) {
+                read = ConsistentRead::after(String::new());
+                values.clear();
+                continue;
+            }
+            for (slot, change) in read.on_answer(answer).ok_or(Error::Unreadable)? {
+                match change {
+                    Change::Event(it) => values.insert(it.topic.clone(), KeyValue::new(slot, it)),
+                    Change::Deletion(deletion) => values.remove(&deletion.topic),
+                };
             }
         }
+        Ok(Values { values, changes_from: read.position.unwrap_or_default() })
     }
 
-    async fn query(&self, query: &Query) -> Result<Answer, Error> {
-        match codec::decode(&self.wait_for(self.session.query(query.encode())).await?) {
-            Ok(Answer::Unreadable) => Err(Error::Unsupported),
-            Ok(answer) => Ok(answer),
-            Err(_) => Err(Error::Unreadable),
+    /// Returns those of these names that belong to event topics.
+    pub(super) async fn event_topics(&self, names: &[String]) -> Result<Vec<String>, Error> {
+        let mut found = Vec::new();
+        for names in names.chunks(SELECTED_MAX) {
+            let query = Query::EventTopics { topics: Selection(names.to_vec()) };
+            let Answer::Topics { topics, .. } = self.query(query).await? else {
+                return Err(Error::Unreadable);
+            };
+            found.extend(topics.into_iter().map(|(name, _)| name));
+        }
+        Ok(found)
+    }
+
+    async fn query(&self, mut query: Query) -> Result<Answer, Error> {
+        loop {
+            match codec::decode(&self.wait_for(self.session.query(query.encode())).await?) {
+                Ok(Answer::Unreadable) => query = query.fallback().ok_or(Error::Unsupported)?,
+                Ok(answer) => return Ok(answer),
+                Err(_) => return Err(Error::Unreadable),
+            }
         }
     }
 
@@ -271,14 +298,16 @@ impl KvClient {
 }
 
 /// Returns the slot in which a write took effect.
-fn decode_reply(reply: &client::Reply) -> Result<Slot, Error> {
+fn decode_reply(key: &str, reply: &client::Reply) -> Result<Slot, Error> {
     let body = reply.body.as_deref().ok_or(Error::Unreadable)?;
     if let Some(refusal) = Refusal::decode(body) {
         return Err(match refusal {
             Refusal::NotLast { last } => Error::Conflict { last_slot: last },
             Refusal::TooManyTopics => Error::TooManyKeys,
             Refusal::TooMuchKept => Error::TotalSizeExceeded,
-            // The other cases concern locks and producers, which this client does not use.
+            Refusal::EventTopic => Error::EventTopic(key.to_owned()),
+            Refusal::NotJson => Error::NotJson,
+            // The other cases concern appends, locks and producers, which this client does not use.
             _ => Error::Unreadable,
         });
     }

@@ -28,6 +28,15 @@ pub enum Error {
     /// The value is not UTF-8 text.
     #[error("the value is not valid UTF-8; encode binary data as base64")]
     NotUtf8,
+    /// The key holds JSON, and `indelible kv put` was given a value that is not valid JSON.
+    #[error("{}", Refusal::NotJson)]
+    NotJson,
+    /// This name belongs to an event topic, which key commands do not read, overwrite or delete.
+    #[error(
+        "{0:?} is an event topic, not a key; read it through the HTTP API, or delete all of its \
+         events with `kv del --topic`"
+    )]
+    EventTopic(String),
     /// The cluster with this name does not run the `all` service.
     #[error(
         "cluster {0:?} cannot store keys because it was not created with the `all` service; to \
@@ -47,10 +56,10 @@ pub enum Error {
     /// The cluster has reached its limit on the total size of all values.
     #[error("{}", Refusal::TooMuchKept)]
     TotalSizeExceeded,
-    /// The cluster has not finished upgrading to a release that supports keys.
+    /// The cluster has not activated a service version that supports keys.
     #[error(
-        "keys require release 0.5.0 or later; upgrade all members and make sure that they are \
-         running"
+        "keys are unavailable until the cluster activates a newer service version; make sure that \
+         all members are running and upgraded"
     )]
     Unsupported,
     /// A member rejected the client, for example because only admins may write.
@@ -79,6 +88,8 @@ impl Error {
             | Error::InvalidPrefix(_)
             | Error::ValueTooLarge
             | Error::NotUtf8
+            | Error::NotJson
+            | Error::EventTopic(_)
             | Error::NoService(_)
             | Error::Conflict { .. }
             | Error::TooManyKeys

@@ -1,7 +1,7 @@
 //! Key-value storage on a cluster that runs the `all` service. Start with [`KvClient`].
 //!
-//! A key is a topic, and its value is the topic's latest event, which retention keeps. Keys and
-//! topics therefore share one namespace. `docs/kv.md` is the manual.
+//! Keys share one namespace with topics, but key commands leave event topics alone. Retention never
+//! removes the current value of a key. `docs/kv.md` is the manual.
 
 mod client;
 mod error;
@@ -25,7 +25,7 @@ pub struct KeyValue {
     pub key: String,
     /// The value, exactly as it was stored.
     pub value: String,
-    /// Whether the value was stored as JSON through the HTTP API. `value` is then the JSON text.
+    /// Whether the value was stored as JSON. `value` is then the JSON text.
     pub is_json: bool,
     /// The log position of the write that stored the value, for [`Condition::LastSlot`].
     pub slot: Slot,

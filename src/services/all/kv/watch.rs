@@ -1,8 +1,11 @@
 //! Watches keys: reads their current values, and then follows the log from that point.
 //!
+//! The log does not tell a subscriber the kind of a name, so the watch asks the cluster about each
+//! name that it does not know as a key.
+//!
 //! Invariant: the slots that a watch reports for one key only increase.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -31,12 +34,15 @@ pub enum Change {
 /// The current values of some keys, followed by their changes. See [`KvClient::watch`].
 ///
 /// A watch continues after a leader failure or an outage. If retention removes changes before the
-/// watch has received them, it skips to the current state, and reports each key that differs.
+/// watch has received them, it skips to the current state, and reports each key that differs. It
+/// also skips a value that has been deleted since, or that was replaced over a minute ago.
 #[derive(Debug)]
 pub struct Watch {
     client: KvClient,
     selection: Selection,
     pages: mpsc::Receiver<Page>,
+    /// The changes of the selected names that have arrived, including those of event topics.
+    received: Vec<(Slot, topics::Change)>,
     snapshot_at: Instant,
     changes: ChangeQueue,
 }
@@ -47,7 +53,7 @@ struct Snapshot {
     pages: mpsc::Receiver<Page>,
 }
 
-/// The changes to report. Drops those that a snapshot has already covered.
+/// The changes to report.
 #[derive(Debug, Default)]
 struct ChangeQueue {
     pending: VecDeque<Change>,
@@ -62,7 +68,14 @@ impl Watch {
         client.timeout = Duration::MAX;
         let mut changes = ChangeQueue::default();
         changes.on_snapshot(values);
-        Ok(Watch { client, selection, pages, snapshot_at: Instant::now(), changes })
+        Ok(Watch {
+            client,
+            selection,
+            pages,
+            received: Vec::new(),
+            snapshot_at: Instant::now(),
+            changes,
+        })
     }
 
     /// Waits for the next change, without a timeout. This method is cancel safe.
@@ -74,6 +87,10 @@ impl Watch {
         loop {
             if let Some(change) = self.changes.pending.pop_front() {
                 return Ok(change);
+            }
+            if !self.received.is_empty() {
+                self.queue_received().await?;
+                continue;
             }
             let page = tokio::select! {
                 page = self.pages.recv() => page,
@@ -88,15 +105,25 @@ impl Watch {
     }
 
     fn on_entry(&mut self, entry: &Entry) {
-        match topics::Change::decode(&entry.body) {
-            Some(topics::Change::Event(event)) if self.selection.contains(&event.topic) => {
-                self.changes.on_put(KeyValue::new(entry.slot, event));
+        let change = topics::Change::decode(&entry.body);
+        let selected = change.filter(|change| self.selection.contains(change.topic()));
+        self.received.extend(selected.map(|change| (entry.slot, change)));
+    }
+
+    /// Queues the received changes of keys. Changes nothing before its last `await`.
+    async fn queue_received(&mut self) -> Result<(), Error> {
+        let names: BTreeSet<&str> = self.received.iter().map(|(_, it)| it.topic()).collect();
+        let unknown = names.into_iter().filter(|name| !self.changes.slots.contains_key(*name));
+        let unknown: Vec<String> = unknown.map(str::to_owned).collect();
+        let event_topics = self.client.event_topics(&unknown).await?;
+        for (slot, change) in self.received.drain(..) {
+            match change {
+                topics::Change::Event(event) if event_topics.contains(&event.topic) => (),
+                topics::Change::Event(event) => self.changes.on_put(KeyValue::new(slot, event)),
+                topics::Change::Deletion(deletion) => self.changes.on_delete(deletion.topic),
             }
-            Some(topics::Change::Deletion(deletion)) => {
-                self.changes.on_delete(deletion.topic, entry.slot);
-            }
-            _ => (),
         }
+        Ok(())
     }
 
     async fn skip_to_current_state(&mut self) -> Result<(), Error> {
@@ -112,7 +139,6 @@ impl Watch {
 impl Snapshot {
     async fn read(client: &KvClient, selection: &Selection) -> Result<Snapshot, Error> {
         let Values { values, changes_from } = client.read_values(selection).await?;
-        let values = values.into_iter().map(|value| (value.key.clone(), value)).collect();
         Ok(Snapshot { values, pages: client.session.subscribe(changes_from).await? })
     }
 }
@@ -133,29 +159,9 @@ impl ChangeQueue {
         }
     }
 
-    fn on_delete(&mut self, key: String, slot: Slot) {
-        if self.slots.get(&key).is_some_and(|known| *known < slot) {
-            self.slots.remove(&key);
+    fn on_delete(&mut self, key: String) {
+        if self.slots.remove(&key).is_some() {
             self.pending.push_back(Change::Delete(key));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Fails if a key goes back to an older state when a later page of a snapshot overlaps the log.
-    #[test]
-    fn changes_older_than_the_snapshot_are_dropped() {
-        let key = || "a".to_owned();
-        let value = |at| KeyValue { key: key(), value: key(), is_json: false, slot: Slot(at) };
-        let mut changes = ChangeQueue::default();
-        changes.on_snapshot([(key(), value(7))].into());
-        changes.on_put(value(5));
-        changes.on_delete(key(), Slot(6));
-        changes.on_put(value(7));
-        changes.on_delete(key(), Slot(8));
-        assert_eq!(changes.pending, [Change::Put(value(7)), Change::Delete(key())]);
     }
 }

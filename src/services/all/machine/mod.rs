@@ -22,13 +22,15 @@ mod wrapped;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 
 use self::expiry_clock::ExpiryClock;
 use self::hashed::hash_of;
 use self::moderation::RoomTables;
 use self::room::Room;
-use self::topics::{TopicTables, Topics};
+use self::topics::{KeyMarks, TopicTables, Topics};
 use self::version::Version;
 use self::wrapped::{Stored, Wrapped};
 use super::deadline::{self, TimedReply};
@@ -62,6 +64,8 @@ pub(crate) struct All {
     postponed: u64,
     /// The topics, and the index of the archive. Version 1 leaves both empty.
     topics: Topics,
+    /// The clock of this node, by which replaced values expire. Only reads may depend on it.
+    clock_ms: Cell<u64>,
 }
 
 impl StateMachine for All {
@@ -93,10 +97,16 @@ impl StateMachine for All {
                 self.activate_embedded();
                 self.topics.activate(&self.room.history);
             }
+            Version::V4 => self.topics.marks.activate(self.room.history.end()),
         }
     }
 
-    fn refusal(&self, _command: &[u8], why: &str) -> Vec<u8> {
+    fn refusal(&self, command: &[u8], why: &str) -> Vec<u8> {
+        // During an upgrade, old and new nodes give the reply that makes a client write a register.
+        let has_only_topics = matches!(self.version, Version::V2 | Version::V3);
+        if has_only_topics && Version::required_by(command) == Version::V4 {
+            return Reply::Refused(Refusal::Unreadable).encode();
+        }
         Reply::Inactive(why.to_owned()).encode()
     }
 
@@ -210,11 +220,17 @@ impl StateMachine for All {
         self.topics.expire_producers(now_ms, usize::MAX);
     }
 
+    fn set_clock(&self, clock_ms: u64) {
+        self.clock_ms.set(clock_ms);
+    }
+
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         let (history, has_index) = (&self.room.history, self.version > Version::V1);
         let answer = |query| self.room.answer(query, archive);
         match query.split_first() {
-            Some((&TOPIC, _)) if has_index => self.topics.answer(query, history, archive),
+            Some((&TOPIC, _)) if has_index => {
+                self.topics.answer(query, history, archive, self.clock_ms.get())
+            }
             Some((&LOCK, ask)) => self.locks.machine().query_in(ask, &self.locks.view(archive)),
             Some((&POLL, ask)) => self.polls.machine().query_in(ask, &self.polls.view(archive)),
             Some((&CHAT, ask)) => codec::encode(&match codec::decode(ask) {
@@ -235,7 +251,10 @@ impl StateMachine for All {
     }
 
     fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
-        self.room.shown(slot, entry)
+        match entry.first() {
+            Some(&TOPIC) => self.topics.shown(slot, entry, self.clock_ms.get()),
+            _ => self.room.shown(slot, entry),
+        }
     }
 
     fn cut(&mut self, first: Slot, archive: &Archive) {
@@ -260,20 +279,14 @@ impl StateMachine for All {
 
     fn snapshot(&self) -> Vec<u8> {
         let common = (&self.room, self.locks.stored(), self.polls.stored(), self.postponed);
+        let of_v2 = (&common, &self.topics, self.room.tables());
+        let of_v3 = (self.room.expiry_clock, &self.topics.tables);
+        let version = self.version as u8;
         match self.version {
-            Version::V1 => codec::encode(&(Version::V1 as u8, common)),
-            Version::V2 => {
-                codec::encode(&(Version::V2 as u8, common, &self.topics, self.room.tables()))
-            }
-            Version::V3 => {
-                let of_v2 = (common, &self.topics, self.room.tables());
-                codec::encode(&(
-                    Version::V3 as u8,
-                    of_v2,
-                    self.room.expiry_clock,
-                    &self.topics.tables,
-                ))
-            }
+            Version::V1 => codec::encode(&(version, &common)),
+            Version::V2 => codec::encode(&(version, of_v2)),
+            Version::V3 => codec::encode(&(version, of_v2, of_v3)),
+            Version::V4 => codec::encode(&(version, of_v2, of_v3, &self.topics.marks)),
         }
     }
 
@@ -281,10 +294,12 @@ impl StateMachine for All {
         let common =
             hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]);
         let of_v2 = || hash_of(&[common, self.topics.hash(), self.room.tables_hash()]);
+        let of_v3 = || hash_of(&(of_v2(), self.room.expiry_clock, self.topics.tables.hash()));
         Some(match self.version {
             Version::V1 => common,
             Version::V2 => of_v2(),
-            Version::V3 => hash_of(&(of_v2(), self.room.expiry_clock, self.topics.tables.hash())),
+            Version::V3 => of_v3(),
+            Version::V4 => hash_of(&[of_v3(), self.topics.marks.hash()]),
         })
     }
 
@@ -302,22 +317,26 @@ impl StateMachine for All {
         };
         // The old state is freed first, or a state transfer would need memory for both. Nothing
         // uses the empty state after an error: the node stops, and restarts from its store.
+        let clock_ms = self.clock_ms.clone();
         *self = All { version, ..All::default() };
         let of_v3 = (ExpiryClock::default(), TopicTables::default());
+        let of_v4 = KeyMarks::default();
         let decoded = match version {
             Version::V1 => codec::decode(state)
-                .map(|common| ((common, Topics::default(), RoomTables::default()), of_v3)),
-            Version::V2 => codec::decode(state).map(|of_v2| (of_v2, of_v3)),
-            Version::V3 => codec::decode(state),
+                .map(|common| ((common, Topics::default(), RoomTables::default()), of_v3, of_v4)),
+            Version::V2 => codec::decode(state).map(|of_v2| (of_v2, of_v3, of_v4)),
+            Version::V3 => codec::decode(state).map(|(of_v2, of_v3)| (of_v2, of_v3, of_v4)),
+            Version::V4 => codec::decode(state),
         };
-        let ((common, mut topics, tables), (expiry_clock, topic_tables)) =
+        let ((common, mut topics, tables), (expiry_clock, topic_tables), marks) =
             decoded.map_err(|error| error.to_string())?;
         topics.tables = topic_tables;
+        topics.marks = marks;
         let (mut room, locks, polls, postponed): Common = common;
         room.restore_tables(tables);
         room.expiry_clock = expiry_clock;
         let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
-        *self = All { version, room, locks, polls, postponed, topics };
+        *self = All { version, room, locks, polls, postponed, topics, clock_ms };
         if version >= Version::V3 {
             self.activate_embedded();
         }
@@ -348,7 +367,7 @@ impl All {
                 let command = Command::decode(command).ok_or(Refusal::Unreadable);
                 let applied = command.and_then(|command| match self.version {
                     Version::V1 => self.room.apply(context, command),
-                    Version::V2 | Version::V3 => {
+                    Version::V2 | Version::V3 | Version::V4 => {
                         self.room.apply_moderated(context, command, self.version)
                     }
                 });

@@ -3,6 +3,7 @@
 mod formats;
 mod gaps;
 mod history;
+mod keys;
 mod limits;
 mod model;
 mod moderation;
@@ -61,8 +62,13 @@ fn new_poll(choices: &[&str], for_ms: Option<u64>) -> NewPoll {
 impl AllHarness {
     /// Makes a machine of the newest version.
     fn new() -> Self {
-        let mut node = Self::of_first_version();
-        node.all.activate(2);
+        let mut node = Self::of_third_version();
+        node.all.activate(4);
+        node
+    }
+
+    fn of_third_version() -> Self {
+        let mut node = Self::of_second_version();
         node.all.activate(3);
         node
     }

@@ -12,17 +12,23 @@ pub(super) enum Version {
     /// Keys and producers expire by measured time. Topics get kept events, conditional deletions,
     /// exact gaps and shares. The lock and the poll service have their version 2.
     V3 = 3,
+    /// Tells keys from event topics, and withholds the replaced values of keys.
+    V4 = 4,
 }
 
 /// For each version: the number of the room's commands that it knows. The encoding of a command
 /// begins with its number.
-const ROOM_COMMANDS: [(Version, u8); 3] = [(Version::V1, 9), (Version::V2, 10), (Version::V3, 10)];
+const ROOM_COMMANDS: [(Version, u8); 4] =
+    [(Version::V1, 9), (Version::V2, 10), (Version::V3, 10), (Version::V4, 10)];
 
 /// The number of `Write` among the commands of topics.
 const TOPIC_WRITE: u8 = 2;
 
+/// The number of `Key` among the commands of topics.
+const TOPIC_KEY: u8 = 3;
+
 impl Version {
-    pub(super) const NEWEST: Version = Version::V3;
+    pub(super) const NEWEST: Version = Version::V4;
 
     /// Returns the version with this number, if this program knows it.
     pub(super) fn numbered(number: u32) -> Option<Version> {
@@ -44,6 +50,7 @@ impl Version {
                 let first = ROOM_COMMANDS.iter().find(|(_, count)| number < count);
                 first.map_or(Version::V1, |(version, _)| *version)
             }
+            [TOPIC, TOPIC_KEY, ..] => Version::V4,
             [TOPIC, TOPIC_WRITE, ..] => Version::V3,
             [TOPIC | DEADLINE, ..] => Version::V2,
             _ => Version::V1,
@@ -70,7 +77,7 @@ mod tests {
         let (newest, count) = ROOM_COMMANDS[ROOM_COMMANDS.len() - 1];
         assert_eq!(newest, Version::NEWEST);
         assert!(has_variant::<Command>(count - 1) && !has_variant::<Command>(count));
-        assert!(has_variant::<topics::Command>(TOPIC_WRITE));
-        assert!(!has_variant::<topics::Command>(TOPIC_WRITE + 1));
+        assert!(has_variant::<topics::Command>(TOPIC_KEY));
+        assert!(!has_variant::<topics::Command>(TOPIC_KEY + 1));
     }
 }

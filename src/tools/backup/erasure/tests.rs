@@ -51,7 +51,7 @@ fn first_of(producer: u128) -> Once {
 /// erased backup, and what it lacks.
 fn backup_of(commands: &[Bytes], cut: Option<u64>) -> (Vec<u8>, Erased) {
     let mut executor = Executor::new(All::default()).with_checkpoints(2);
-    executor.apply(Slot(0), &paxos::Command::Activate(3));
+    executor.apply(Slot(0), &paxos::Command::Activate(4));
     for (slot, body) in (1..).zip(commands.iter().cloned()) {
         let client = ClientId(1);
         let number = RequestNumber(slot);
@@ -109,7 +109,7 @@ fn no_byte_of_the_backup_depends_on_the_hidden_text() {
     let (backup, erased) = backup_with("hunter2");
     assert_eq!(backup, backup_with("letmein").0);
     assert!(has(&backup, "oops"));
-    assert_eq!(erased, Erased { lines: 2, polls: 1, events: 0 });
+    assert_eq!(erased, Erased { lines: 2, polls: 1, events: 0, values: 0 });
 }
 
 /// Fails if the data or the name of a deleted topic stays, or a hash of them in a key or a
@@ -132,7 +132,7 @@ fn no_byte_of_the_backup_depends_on_a_deleted_topic() {
     let (backup, erased) = backup_with("hunter2");
     assert_eq!(backup, backup_with("letmein").0);
     assert!(has(&backup, "stays") && has(&backup, "newer"));
-    assert_eq!(erased, Erased { lines: 0, polls: 0, events: 3 });
+    assert_eq!(erased, Erased { lines: 0, polls: 0, events: 3, values: 0 });
 }
 
 /// Fails if a cut, which forgets what was hidden or deleted, leaves that text in the newest entry,
@@ -168,4 +168,25 @@ fn erasure_preserves_kept_events_and_drops_expired_topic_names() {
     let backup = backup_with("hunter2");
     assert_eq!(backup, backup_with("letmein"));
     assert!(has(&backup, "stays"));
+}
+
+/// Fails if a replaced value stays, or a hash of it. Also fails if the current value is erased or
+/// loses its origin, or if an event that no put has written is erased.
+#[test]
+fn no_byte_of_the_backup_depends_on_a_replaced_value() {
+    let data = |text: &'static str| Data { is_json: false, bytes: Bytes::from(text) };
+    let backup_with = |secret: &'static str| {
+        let commands = [
+            keep("a", key(0), "register"),
+            write("a", key(1), Action::Put(data(secret))),
+            keep("a", key(2), "appended"),
+            write("a", first_of(1), Action::Put(data(secret))),
+            write("a", key(3), Action::Put(data("current"))),
+        ];
+        backup_of(&commands, None)
+    };
+    let (backup, erased) = backup_with("hunter2");
+    assert_eq!(backup, backup_with("letmein").0);
+    assert!(["register", "appended", "current\u{2}"].iter().all(|text| has(&backup, text)));
+    assert_eq!(erased, Erased { values: 2, ..Erased::default() });
 }

@@ -130,8 +130,10 @@ async fn truncation(node_program: &str) -> Result<(), Failed> {
     client.put("apple", "2").await?;
     client.delete("apple").await?;
     client.put("app/d", "x\ndel app/c").await?;
+    // A deletion would withhold the value if it came first.
+    expect_lines("put app/d x\\u{a}del app/c\n").await?;
     client.delete("app/d").await?;
-    expect_lines("put app/d x\\u{a}del app/c\ndel app/d\n").await?;
+    expect_lines("del app/d\n").await?;
 
     cluster.create_again().await?;
     assert_eq!(watch.ended().await?.code(), Some(CONFIG));

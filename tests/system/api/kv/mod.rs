@@ -2,10 +2,12 @@
 
 mod command;
 mod faults;
+mod kinds;
 mod prefix_readers;
 mod prefixes;
 mod rates;
 mod routes;
+mod upgrade;
 mod values;
 
 use std::process::Command;
@@ -19,9 +21,11 @@ pub(super) fn tests() -> Vec<Trial> {
     let parts = [
         command::tests(),
         faults::tests(),
+        kinds::tests(),
         prefixes::tests(),
         rates::tests(),
         routes::tests(),
+        upgrade::tests(),
         values::tests(),
     ];
     parts.into_iter().flatten().collect()

@@ -87,6 +87,7 @@ async fn read_pages(http: &Http, prefix: &str) -> Result<Pairs, Failed> {
         assert!(next > after.as_str(), "the cursor {next} does not advance");
         // Any other cursor could reveal a name that the token may not read.
         assert_eq!(Some(next), pairs.last().map(|(key, _)| key.as_str()));
+        assert!(page["cursor"].as_str().is_some_and(|it| it.ends_with(next)), "{}", page["cursor"]);
         after = next.to_owned();
     }
 }

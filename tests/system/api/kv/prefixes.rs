@@ -1,6 +1,7 @@
 //! Reads and deletes a prefix as a whole.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::Stdio;
@@ -11,13 +12,13 @@ use indelible::services::kv::Change;
 use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;
 use rexpect::session::{PtySession, spawn_command};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::prefix_readers::{Pairs, PrefixReader};
 use super::{kv, open_client};
 use crate::api::clients::PYTHON;
-use crate::api::http_client::ApiGateway;
+use crate::api::http_client::{ApiGateway, Http};
 use crate::api::python::Installed;
 use crate::api::{formatted, running};
 use crate::support::exit::USAGE;
@@ -34,6 +35,12 @@ pub(super) fn tests() -> Vec<Trial> {
             "api::kv::large_prefix_works_with_nodes_of_the_previous_release",
             &with_old,
             || large_prefix(old.program),
+        ),
+        test("api::kv::prefix_reads_are_consistent_under_writes", || consistency(*PROGRAM)),
+        test_if(
+            "api::kv::prefix_reads_are_consistent_on_nodes_of_the_previous_release",
+            &[Released(old)],
+            || consistency(old.program),
         ),
         test("api::kv::prefix_reads_have_the_documented_formats", formats),
         test("api::kv::prefix_deletion_asks_and_skips_changed_keys", confirmation),
@@ -125,6 +132,88 @@ async fn delete_during_failover(cluster: &mut TestCluster) -> Result<(), Failed>
     cluster.restart(&[leader]).await
 }
 
+/// A writer sets `app/a` and then `app/z` to the same rising number, with more than a page between
+/// them. Fails if a read returns a pair that never existed, or a position that is not its own.
+async fn consistency(node_program: &str) -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(1)?;
+    cluster.set_program_of(NodeId(0), Path::new(node_program));
+    cluster.up().await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let client = open_client(&cluster)?;
+    for key in ["app/m1", "app/m2", "app/m3"] {
+        client.put(key, &"x".repeat(150 << 10)).await?;
+    }
+    let write = async |number: u64| {
+        client.put("app/a", &number.to_string()).await?;
+        client.put("app/z", &number.to_string()).await
+    };
+    write(0).await?;
+
+    let routes = [
+        ("/v1/kv?prefix=app/&", "keys", "key", "position"),
+        ("/v1/topics/app%2F*/last?", "events", "topic", "next"),
+    ];
+    for (path, items, name, position) in routes {
+        let first = gateway.http.call(&format!("GET {path}")).await?.ok();
+        client.put("app/b", "new").await?;
+        client.delete("app/m1").await?;
+        let end = write(0).await?.0 + 1;
+        let (slots, last) = follow_cursor(&gateway.http, path, first, items, name).await?;
+        assert!(
+            slots.iter().map(|(key, slot)| (key.clone(), *slot)).eq(client
+                .list("app/")
+                .await?
+                .into_iter()
+                .map(|(key, slot)| (key, slot.0))),
+            "{path}: {slots:?}"
+        );
+        assert_eq!(last[position], end, "{path}");
+        client.put("app/m1", &"x".repeat(150 << 10)).await?;
+    }
+
+    let is_over = Cell::new(false);
+    let writing = async {
+        for number in (1..).take_while(|_| !is_over.get()) {
+            write(number).await?;
+        }
+        Ok::<(), Failed>(())
+    };
+    let reading = async {
+        for _ in 0..20 {
+            let values = client.get_prefix("app/").await?;
+            let [first, .., last] = &values[..] else { return Err("too few values".into()) };
+            let (a, z): (u64, u64) = (first.value.parse()?, last.value.parse()?);
+            assert!(a == z || a == z + 1, "a={a} and z={z} never existed together");
+        }
+        is_over.set(true);
+        Ok(())
+    };
+    tokio::try_join!(writing, reading).map(drop)
+}
+
+/// Adds up a page and those after it. Returns the slot of each name, and the last page.
+async fn follow_cursor(
+    http: &Http,
+    path: &str,
+    mut page: Value,
+    items: &str,
+    name: &str,
+) -> Result<(BTreeMap<String, u64>, Value), Failed> {
+    let mut slots = BTreeMap::new();
+    for _ in 0..20 {
+        for item in page[items].as_array().ok_or("a page lacks its items")? {
+            let name = item[name].as_str().ok_or("no name")?;
+            slots.insert(name.to_owned(), item["slot"].as_u64().ok_or("no slot")?);
+        }
+        for name in page["deleted"].as_array().ok_or("a page lacks its deletions")? {
+            slots.remove(name.as_str().ok_or("no name")?);
+        }
+        let Some(cursor) = page["cursor"].as_str() else { return Ok((slots, page)) };
+        page = http.call(&format!("GET {path}cursor={cursor}")).await?.ok();
+    }
+    Err("the read does not finish".into())
+}
+
 /// Fails if a value can forge a line, if JSON is parsed instead of returned as text, or if an empty
 /// result is an error.
 async fn formats() -> Result<(), Failed> {
@@ -151,17 +240,26 @@ async fn formats() -> Result<(), Failed> {
         { "key": "app/b", "slot": json_slot, "value": "1.50" },
     ]);
     let page = http.call("GET /v1/kv?prefix=app/").await?.ok();
-    assert_eq!(page, json!({ "keys": keys, "next": null }));
+    let fields = json!([page["keys"], page["deleted"], page["cursor"], page["next"]]);
+    assert_eq!(fields, json!([keys, [], null, null]));
     assert_eq!(http.call("GET /v1/kv?after=app/b").await?.ok()["keys"][0]["key"], "apple");
-    for request in ["GET /v1/kv?prefix=a*", "GET /v1/kv?recurse", "GET /v1/kv/?prefix=app/"] {
+    for request in [
+        "GET /v1/kv?prefix=a*",
+        "GET /v1/kv?recurse",
+        "GET /v1/kv?cursor=1-2",
+        "GET /v1/kv?cursor=1-2-abcdef&after=a",
+        "GET /v1/kv/?prefix=app/",
+    ] {
         http.call(request).await?.fails("400 bad_request");
     }
+    http.call("GET /v1/kv?cursor=1-2-abcdef").await?.fails("409 other_log");
     http.call("DELETE /v1/kv?prefix=app/").await?.fails("405 method_not_allowed");
     Ok(())
 }
 
 /// Fails if `del --prefix` deletes without consent, deletes a key that has changed since the
-/// question, counts a missing key as skipped, or spares a topic whose name is not a valid key.
+/// question, counts a missing key as skipped, deletes an event topic, or spares a register whose
+/// name is not a valid key.
 async fn confirmation() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
@@ -169,13 +267,13 @@ async fn confirmation() -> Result<(), Failed> {
     for key in ["app/changed", "app/gone", "app/same"] {
         client.put(key, "1").await?;
     }
-    gateway.http.publish("app%2F%2Fevents", "1").await?;
+    gateway.http.publish("app%2F%2Fregister?keep=true", "1").await?;
+    gateway.http.publish("app%2Fevents", "1").await?;
     let list = || kv(&cluster, "list").run()?.success();
     let ask = || -> Result<PtySession, Failed> {
         let mut terminal = on_terminal(&cluster, "del --prefix app/")?;
         let shown = terminal.exp_string("[y/N]")?;
-        for part in [": 4\r\n", "  app//events\r\n", "  app/same\r\n", "history of any event topic"]
-        {
+        for part in [": 4\r\n", "  app//register\r\n", "  app/same\r\n", "cannot be undone"] {
             assert!(shown.contains(part), "{shown}");
         }
         Ok(terminal)
@@ -196,7 +294,7 @@ async fn confirmation() -> Result<(), Failed> {
     confirmed.exp_string("skipped app/changed")?;
     expect_exit(confirmed, 1, "deleted 3, skipped 1")?;
     assert_eq!(list()?, "app/changed\napp/new\n");
-    assert!(gateway.http.events("app%2F%2Fevents").await?.is_empty());
+    assert_eq!(gateway.http.events("app%2Fevents").await?.len(), 1);
 
     expect_exit(on_terminal(&cluster, "del --prefix app/c --yes")?, 0, "deleted 1, skipped 0")?;
     for deleted in [1, 0] {

@@ -5,7 +5,6 @@ use std::fs;
 use libtest_mimic::{Failed, Trial};
 use serde_json::json;
 
-use super::kv;
 use crate::api::http_client::{Answer, ApiGateway};
 use crate::api::running;
 use crate::support::need::Need::Program;
@@ -49,12 +48,6 @@ async fn content_types() -> Result<(), Failed> {
         let last = http.call("GET /v1/topics/a%2Fb/last").await?.ok();
         assert_eq!(last["events"][0]["data"], event_data);
     }
-
-    http.publish("orders", r#"{"id":17}"#).await?;
-    assert_eq!(http.call("GET /v1/kv/orders").await?.ok(), json!({ "id": 17 }));
-    assert_eq!(kv(&cluster, "list").run()?.success()?, "a/b\norders\n");
-    http.call("DELETE /v1/kv/orders").await?.expect(204)?;
-    assert!(http.events("orders").await?.is_empty());
     Ok(())
 }
 

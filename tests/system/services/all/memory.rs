@@ -50,7 +50,7 @@ async fn measure(divisor: u64) -> Result<(), Failed> {
     cluster.expect_faults();
     cluster.up().await?;
     let is_active =
-        async || Ok(cluster.command("status").run()?.out.contains("version 3 is active"));
+        async || Ok(cluster.command("status").run()?.out.contains("version 4 is active"));
     until("the newest version is active", is_active).await?;
     // Two members fill the tables sooner than three.
     let lagging = NodeId((cluster.wait_for_leader().await?.0 + 1) % 3);

@@ -111,7 +111,7 @@ fn stored_bytes_of_version_2_never_change() {
 /// The same for the expiry clock, and the commands and tables of topics of version 3.
 #[test]
 fn stored_bytes_of_version_3_never_change() {
-    let mut node = AllHarness::new();
+    let mut node = AllHarness::of_third_version();
     node.all.elapse(7);
     let lines = [say(&token("c"), Some(7), "hi"), say(&token("c"), Some(8), "hi")];
     let write = |topic: &str, action, seq| {
@@ -129,6 +129,32 @@ fn stored_bytes_of_version_3_never_change() {
     ];
     let found = transcript(&mut node, lines.iter().map(Command::encode).chain(writes));
     assert!(found == include_str!("formats_3.txt"), "the bytes are now:\n{found}");
+    node.restart();
+}
+
+/// The same for the key commands, the origins of entries and the table of keys of version 4.
+#[test]
+fn stored_bytes_of_version_4_never_change() {
+    let write = |topic: &str, action| {
+        let topic = topic.to_owned();
+        let write =
+            topics::Write { by: token("c"), topic, action, once: None, if_last: None, fence: None };
+        topics::Command::from(write).encode()
+    };
+    let data = |is_json| Data { is_json, bytes: "1".into() };
+    let writes = [
+        write("a", Action::Keep(data(true))),
+        write("a", Action::PutSameType(data(true))),
+        write("a", Action::PutSameType(data(false))),
+        write("a", Action::Append(data(true))),
+        write("b", Action::Put(data(false))),
+        write("b", Action::DeleteKey),
+        write("b", Action::Append(data(true))),
+        write("b", Action::DeleteKey),
+    ];
+    let mut node = AllHarness::new();
+    let found = transcript(&mut node, writes.into_iter());
+    assert!(found == include_str!("formats_4.txt"), "the bytes are now:\n{found}");
     node.restart();
 }
 

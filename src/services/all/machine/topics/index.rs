@@ -272,6 +272,11 @@ impl Track {
         Track { id: slot, start: slot, end: slot, bytes, lost: Slot(0) }
     }
 
+    /// Returns the slot of the first event.
+    pub(super) fn first(&self) -> Slot {
+        self.id
+    }
+
     pub(super) fn lost(&self) -> Slot {
         self.lost
     }

@@ -23,7 +23,7 @@ pub(super) struct KeptEvents {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Kept {
-    /// The event as the archive holds it.
+    /// The event as the archive holds it, without its origin.
     pub(super) entry: Bytes,
     /// The slot after the topic's previous event; 0 if it has none.
     pub(super) previous_end: Slot,

@@ -6,14 +6,16 @@
 //! | `index`, `runs`, `times` | the slots in which each topic has events; the search for a time |
 //! | `cut_tail`, `ended` | the last event that each topic has lost; the topics that have ended |
 //! | `kept`, `producers`, `shares` | events that outlast a cut; sequence numbers; limits per name |
+//! | `marks` | the names that are keys, and the expiry of their replaced values |
 //!
 //! Invariant from version 3 on: each event is readable, or lies below the `lost` slot of its topic,
-//! or below a deletion of its topic.
+//! or below a deletion of its topic, or is a value that a later one has replaced.
 
 mod cut_tail;
 mod ended;
 mod index;
 mod kept;
+mod marks;
 mod producers;
 mod reads;
 mod runs;
@@ -22,12 +24,14 @@ mod skips;
 mod times;
 mod writes;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::cut_tail::CutTail;
 use self::ended::EndedTopics;
 use self::index::Index;
 use self::kept::KeptEvents;
+pub(super) use self::marks::KeyMarks;
 use self::producers::Producers;
 use self::shares::Shares;
 use self::times::Times;
@@ -37,7 +41,11 @@ use super::hashed::hash_of;
 use super::history::History;
 use crate::paxos::Slot;
 use crate::rsm::Archive;
-use crate::services::all::topics::{Event, ProducerId};
+use crate::services::all::topics::{Event, EventHead, Origin, ProducerId};
+use crate::wire::service_tag::TOPIC;
+
+/// What a subscriber gets in place of an event that it may not read. It decodes as nothing.
+const WITHHELD: &[u8] = &[TOPIC];
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Topics {
@@ -46,6 +54,8 @@ pub(super) struct Topics {
     times: Times,
     #[serde(skip)]
     pub(super) tables: TopicTables,
+    #[serde(skip)]
+    pub(super) marks: KeyMarks,
 }
 
 /// The tables that version 3 adds. Earlier versions leave them empty.
@@ -103,6 +113,31 @@ impl Topics {
     /// Follows log time when it is set back. The archive ends at `end`.
     pub(super) fn set_back(&mut self, end: Slot, new_ms: u64) {
         self.times.mark(end, new_ms);
+        self.marks.set_back(new_ms);
+    }
+
+    /// Returns an archive entry of topics as subscribers get it.
+    pub(super) fn shown(&self, slot: Slot, entry: Bytes, clock_ms: u64) -> Bytes {
+        let Some(head) = EventHead::of(&entry) else { return entry };
+        if !self.index.has(head.topic, slot) || self.has_expired(slot, &head, clock_ms) {
+            return Bytes::from_static(WITHHELD);
+        }
+        entry.slice_ref(head.event)
+    }
+
+    /// Whether an event is a value that a put has written, and whose replacement is too long ago.
+    fn has_expired(&self, slot: Slot, head: &EventHead<'_>, clock_ms: u64) -> bool {
+        let expired_below = || {
+            Some(self.marks.get(head.topic)?.expired_below(self.index.last(head.topic)?, clock_ms))
+        };
+        head.origin == Origin::Put && expired_below().is_some_and(|end| slot < end)
+    }
+
+    /// Whether key commands must leave this name alone.
+    fn is_event_topic(&self, name: &str) -> bool {
+        self.marks.is_active()
+            && self.tables.kept.get(name).is_none()
+            && self.index.last(name).is_some()
     }
 
     pub(super) fn kept_bytes(&self) -> usize {
@@ -127,6 +162,11 @@ impl All {
     /// Whether an archive entry is an event of a deleted topic, even if the name is in use again.
     pub(crate) fn is_deleted_event(&self, slot: Slot, entry: &[u8]) -> bool {
         Event::peek(entry).is_some_and(|(_, topic)| !self.topics.index.has(topic, slot))
+    }
+
+    /// Whether an archive entry is a value that a put has written, and that was replaced since.
+    pub(crate) fn is_replaced_value(&self, slot: Slot, entry: &[u8]) -> bool {
+        EventHead::of(entry).is_some_and(|head| self.topics.has_expired(slot, &head, u64::MAX))
     }
 
     /// Erases the hash of the content from the producers whose last events are in these slots. A

@@ -14,7 +14,8 @@ use super::shares::{Growth, Shares};
 use crate::paxos::Slot;
 use crate::rsm::Context;
 use crate::services::all::topics::{
-    self, Action, Command, Data, Deletion, Event, Once, PRODUCERS_MAX, Refusal, TOPICS_MAX, Write,
+    self, Action, Command, Data, Deletion, Event, EventHead, Once, Origin, PRODUCERS_MAX, Refusal,
+    TOPICS_MAX, Write,
 };
 use crate::services::all::{self, Name, Reply};
 use crate::services::lock::Locks;
@@ -33,9 +34,13 @@ impl Topics {
     ) -> (Vec<u8>, Option<Bytes>) {
         let applied = match Command::decode(command) {
             Some(Command::Append(append)) => self.write(context, append.into(), room, locks),
-            Some(Command::Write(write)) => self.write(context, write, room, locks),
+            Some(Command::Write(write)) if !write.action.is_for_keys() => {
+                self.write(context, write, room, locks)
+            }
+            Some(Command::Key(write)) => self.write(context, write, room, locks),
             Some(Command::Delete { topic }) => Ok((Reply::Done, self.delete(context, topic))),
-            None => Err(all::Refusal::Unreadable.into()),
+            // Version 3 cannot decode an action for keys, so its command never has one.
+            Some(Command::Write(_)) | None => Err(all::Refusal::Unreadable.into()),
         };
         applied.map_or_else(|why| (why.encode(), None), |(reply, entry)| (reply.encode(), entry))
     }
@@ -45,12 +50,14 @@ impl Topics {
     pub(in super::super) fn is_new_history(&self, command: &[u8], room: &Room) -> bool {
         let write = match Command::decode(command) {
             Some(Command::Append(append)) => append.into(),
-            Some(Command::Write(write)) => write,
+            Some(Command::Write(write) | Command::Key(write)) => write,
             Some(Command::Delete { topic }) => return self.may_have_expired(&topic),
             None => return false,
         };
-        if write.action == Action::Delete && !self.may_have_expired(&write.topic) {
-            return false;
+        match write.action {
+            Action::DeleteKey => return false,
+            Action::Delete if !self.may_have_expired(&write.topic) => return false,
+            _ => (),
         }
         match write.once {
             Some(Once::Key(key)) => !room.keys.contains(key, &write.by.name),
@@ -74,10 +81,16 @@ impl Topics {
         let at = context.at;
         let now_ms = context.time_ms;
         topics::check_name(&topic)?;
+        // A key command has the content of its fallback, so a retry finds a copy from before the
+        // activation of version 4.
         let content = match &action {
             Action::Append(data) => ("event", &topic, data),
-            Action::Keep(data) => ("kept event", &topic, data),
-            Action::Delete => ("deletion", &topic, &Data { is_json: false, bytes: Bytes::new() }),
+            Action::Keep(data) | Action::Put(data) | Action::PutSameType(data) => {
+                ("kept event", &topic, data)
+            }
+            Action::Delete | Action::DeleteKey => {
+                ("deletion", &topic, &Data { is_json: false, bytes: Bytes::new() })
+            }
         };
         let (key, sequence) = match once {
             Some(Once::Key(key)) => (Some(KeyUse::new(key, &by.name, &content)), None),
@@ -103,6 +116,7 @@ impl Topics {
             }
         }
         let claim = room.names.check(&by, at)?;
+        self.check_kind(&topic, &action)?;
         let last = self.index.last(&topic);
         if fence.is_some_and(|(lock, token)| !locks.is_held_with(&lock, token)) {
             return Err(Refusal::NotHeld { last });
@@ -110,14 +124,22 @@ impl Topics {
         if if_last.is_some_and(|expected| expected != last) {
             return Err(Refusal::NotLast { last });
         }
-        let is_kept = matches!(action, Action::Keep(_));
+        let append = |this: &mut Topics, topic, data, origin| {
+            let event = Event { time_ms: now_ms, topic, sender: by.name.shown.clone(), data };
+            this.append(context, &by.name, &event, origin).map(Some)
+        };
         let entry = match action {
-            Action::Append(data) | Action::Keep(data) => {
-                let event = Event { time_ms: now_ms, topic, sender: by.name.shown.clone(), data };
-                Some(self.append(context, &by.name, &event, is_kept)?)
+            Action::Append(data) => append(self, topic, data, Origin::Append)?,
+            Action::Keep(data) => append(self, topic, data, Origin::Keep)?,
+            Action::Put(data) => append(self, topic, data, Origin::Put)?,
+            Action::PutSameType(data) => {
+                let data = self.with_current_type(&topic, data)?;
+                append(self, topic, data, Origin::Put)?
             }
+            // If retention has ended an event topic of this name, its readers must still see a gap.
+            Action::DeleteKey if last.is_none() => None,
             // A deletion that finds no topic still uses its key, or a retry would delete a new one.
-            Action::Delete => self.delete(context, topic),
+            Action::Delete | Action::DeleteKey => self.delete(context, topic),
         };
         room.names.record(&by, claim, at);
         room.record_key(key, at.0, now_ms);
@@ -130,14 +152,36 @@ impl Topics {
         Ok((Reply::Said { slot: at, is_repeat: false }, entry))
     }
 
+    /// Refuses a key command for an event topic, and an event that would expose a key to retention.
+    fn check_kind(&self, name: &str, action: &Action) -> Result<(), Refusal> {
+        if action.is_for_keys() && self.is_event_topic(name) {
+            return Err(Refusal::EventTopic);
+        }
+        if matches!(action, Action::Append(_)) && self.marks.get(name).is_some() {
+            return Err(Refusal::IsKey);
+        }
+        Ok(())
+    }
+
+    /// Gives the data of [`Action::PutSameType`] the type of the current value. A new key is text.
+    fn with_current_type(&self, name: &str, data: Data) -> Result<Data, Refusal> {
+        let current = self.tables.kept.get(name).and_then(|kept| EventHead::of(&kept.entry));
+        let is_json = current.is_some_and(|head| head.is_json);
+        if is_json && !data.is_json {
+            return Err(Refusal::NotJson);
+        }
+        Ok(Data { is_json, ..data })
+    }
+
     /// Makes an event the last one of its topic, if the tables have room. Returns its entry.
     fn append(
         &mut self,
         context: &Context<'_>,
         name: &Name,
         event: &Event,
-        is_kept: bool,
+        origin: Origin,
     ) -> Result<Bytes, Refusal> {
+        let is_kept = origin != Origin::Append;
         let topic = &event.topic;
         let entry = event.encode();
         let last = self.index.last(topic);
@@ -166,8 +210,9 @@ impl Topics {
         if is_kept {
             let previous_end = last.map_or(Slot(0), Slot::next);
             tables.kept.insert(name, topic, Kept { entry: entry.clone(), previous_end });
+            self.marks.record(topic, origin, context.at, last, context.time_ms);
         }
-        Ok(entry)
+        Ok(if self.marks.is_active() { origin.add_to(entry) } else { entry })
     }
 
     /// Deletes a topic. Returns the entry that tells its readers, if it has had any events.
@@ -179,6 +224,7 @@ impl Topics {
         if !tables.is_active || !has_had_events || topics::check_name(&topic).is_err() {
             return None;
         }
+        self.marks.remove(&topic);
         tables.kept.remove(&topic);
         tables.topic_shares.remove(&topic);
         tables.ended.record_deletion(topic.clone(), context.at);

@@ -1,0 +1,130 @@
+//! A rolling upgrade from the previous release, with keys, registers and event topics.
+
+use std::path::Path;
+
+use indelible::paxos::NodeId;
+use libtest_mimic::{Failed, Trial};
+use serde_json::Value;
+
+use super::kv;
+use crate::api::http_client::{ApiGateway, Http};
+use crate::support::need::Need::Released;
+use crate::support::released::{self, command_on};
+use crate::support::{PROGRAM, Run, TestCluster, test_if, until};
+
+const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+pub(super) fn tests() -> Vec<Trial> {
+    let name = "api::kv::values_and_events_survive_a_rolling_upgrade";
+    vec![test_if(name, &[Released(released::newest())], rolling_upgrade)]
+}
+
+/// The commands and a gateway of one release.
+struct Clients {
+    program: &'static str,
+    http: Http,
+    _gateway: ApiGateway,
+}
+
+/// Fails if a client of either release fails in a mixed cluster, if the members diverge, or if the
+/// upgrade, a later put or a backup loses a value or an event that was written before version 4.
+async fn rolling_upgrade() -> Result<(), Failed> {
+    let previous = released::newest().program;
+    let mut cluster = TestCluster::formatted(3)?;
+    for node in NODES {
+        cluster.set_program_of(node, Path::new(previous));
+        cluster.set_flags_of(node, &["--snapshot-every=5"]);
+    }
+    cluster.up().await?;
+    wait_for_version(&cluster, 3).await?;
+    let old = Clients::start(&cluster, previous).await?;
+    let new = Clients::start(&cluster, *PROGRAM).await?;
+
+    let mut written = Vec::new();
+    for node in NODES {
+        old.write(&cluster, &mut written).await?;
+        new.write(&cluster, &mut written).await?;
+        if node == NODES[2] {
+            command_on(previous, &cluster, "backup --to=previous.backup").run()?.success()?;
+        }
+        cluster.shut_down(node).await?;
+        cluster.set_program_of(node, Path::new(*PROGRAM));
+        cluster.restart(&[node]).await?;
+    }
+    wait_for_version(&cluster, 4).await?;
+    let before_version_4 = written.clone();
+    old.write(&cluster, &mut written).await?;
+
+    // Of the two values that version 4 writes to this key, only the replaced one is gone.
+    kv(&cluster, "put command replaced").run()?.success()?;
+    kv(&cluster, "put command current").run()?.success()?;
+    written.push("current".to_owned());
+    for clients in [&old, &new] {
+        assert_eq!(history(&clients.http).await?, written);
+    }
+    assert_eq!(kv(&cluster, "list").run()?.success()?, "command\nposition\nregister\nroute\n");
+    cluster.command("backup --to=erased.backup --erase-hidden").run()?.success()?;
+    cluster.command("verify").run_async().await?.success()?;
+
+    assert_eq!(restored_history(&cluster.path("previous.backup")).await?, before_version_4);
+    assert_eq!(restored_history(&cluster.path("erased.backup")).await?, written);
+    Ok(())
+}
+
+impl Clients {
+    async fn start(cluster: &TestCluster, program: &'static str) -> Result<Clients, Failed> {
+        let gateway = ApiGateway::start_program(program, cluster, "", &[]).await?;
+        Ok(Clients { program, http: gateway.http.retrying(), _gateway: gateway })
+    }
+
+    /// Writes to each kind of name, adds the values to `written`, and checks the reads.
+    async fn write(&self, cluster: &TestCluster, written: &mut Vec<String>) -> Result<(), Failed> {
+        let run = async |line: &str| {
+            let line = format!("kv {line} --connect-timeout=60s");
+            command_on(self.program, cluster, &line).run_async().await?.success()
+        };
+        for request in [
+            "PUT /v1/kv/route",
+            "POST /v1/topics/register/events?keep=true",
+            "POST /v1/topics/position/events?keep=true",
+            "POST /v1/topics/orders/events",
+        ] {
+            let value = format!("value-{}", written.len());
+            let response = self.http.key(&value).send(request, &value).await?;
+            assert!(matches!(response.status, 200 | 204), "{request}: {response:?}");
+            written.push(value);
+        }
+        let value = format!("value-{}", written.len());
+        run(&format!("put command {value}")).await?;
+        run("put deleted 1").await?;
+        run("del deleted").await?;
+        assert_eq!(run("get --prefix command").await?, format!("command {value}\n"));
+        assert_eq!(self.http.call("GET /v1/kv/command").await?.expect(200)?, value);
+        written.push(value);
+        assert_eq!(history(&self.http).await?, *written);
+        Ok(())
+    }
+}
+
+async fn wait_for_version(cluster: &TestCluster, version: u32) -> Result<(), Failed> {
+    let line = format!("service version {version} is active");
+    until(&line, async || Ok(cluster.command("status").run_async().await?.out.contains(&line)))
+        .await
+}
+
+/// Returns the data of all events that a reader without a position gets.
+async fn history(http: &Http) -> Result<Vec<String>, Failed> {
+    let events = http.read_all("/v1/topics/*/events", None, 1000).await?;
+    let data = |event: &Value| event["data"].as_str().map(str::to_owned).ok_or("no text".into());
+    events.iter().map(data).collect()
+}
+
+async fn restored_history(backup: &Path) -> Result<Vec<String>, Failed> {
+    let mut cluster = TestCluster::formatted(1)?;
+    cluster.wipe(NODES[0])?;
+    let restore = "restore --id=0 --ballast=0 --first-slot=5000";
+    cluster.on_store(NODES[0], restore).arg(backup).run()?.success()?;
+    cluster.up().await?;
+    wait_for_version(&cluster, 4).await?;
+    history(&ApiGateway::start(&cluster, "").await?.http).await
+}
