@@ -9,7 +9,6 @@ import logging
 import math
 import os
 import socket
-import threading
 from contextlib import closing, suppress
 from decimal import Decimal
 from http.server import BaseHTTPRequestHandler
@@ -63,7 +62,7 @@ def retries_after_lost_responses_apply_once() -> None:
             lossy.append("once", 3, if_last=first)
         assert (caught.error.last_slot, caught.error.may_have_applied) == (second, False)
         lossy.append("once", 4)
-        lossy.delete("deleted", if_last=client.append("deleted", 1))
+        lossy.delete_topic("deleted", if_last=client.append("deleted", 1))
         slots = [lossy.append_line("one"), lossy.append_line("two")]
     assert history("once") == [1, None, 4]
     assert [line.slot for line in take(client.follow_lines(), 2)] == slots
@@ -156,7 +155,7 @@ def limits() -> None:
 def follow_reports_events_and_deletions() -> None:
     """A deletion that is not told, a rounded number, or a name that is not escaped."""
     client.append("f/a", 1)
-    client.delete("f/a")
+    client.delete_topic("f/a")
     headers = {"Content-Type": "application/json", "Idempotency-Key": "numbers"}
     number = "0.10000000000000000001"
     body = f'[{number},\n{"9" * 5000}, "\u2028"]'
@@ -166,7 +165,7 @@ def follow_reports_events_and_deletions() -> None:
     assert number in last.json and "\n" not in last.json
     assert last.data == [0.1, Decimal("9" * 5000), "\u2028"]
     newer = client.follow("f/*,..", END)
-    slots = [client.append("..", 1), client.delete("f/a"), client.append("f/a", 2)]
+    slots = [client.append("..", 1), client.delete_topic("f/a"), client.append("f/a", 2)]
     changes = take(newer, 3)
     assert [change.slot for change in changes] == slots and isinstance(changes[1], Deletion)
     assert take(client.follow(["f/*", ".."], changes[0].position + "\r\n"), 2) == changes[1:]
@@ -195,26 +194,6 @@ def gaps() -> None:
     assert (once.data, once.position, twice.data) == (1, OLDEST, 3)
     client.append("g.cut", 5)
     assert take(client.follow("g.*", twice.position), 1)[0].data == 5
-
-
-def watching_pages() -> None:
-    """A stream from the position of the last page, or a value that goes back to an older one."""
-    for number in range(6):
-        client.append(f"w.{number}", "x" * 150_000)
-    changes = [("w.0", 1), ("w.5", 1), ("w.5", 2), ("w.0", 2)]
-    changing = threading.Lock()
-
-    def change_after_first_page(_: str) -> bool:
-        with changing:
-            while changes:
-                client.append(*changes.pop(0))
-        return True
-
-    with proxied(change_after_first_page) as watcher, closing(watcher.watch("w.*")) as watched:
-        for values in watched:
-            assert values["w.5"] == 2
-            if values["w.0"] == 2:
-                break
 
 
 def locking() -> None:
@@ -267,7 +246,7 @@ def worker_saves_its_position_after_each_job() -> None:
     assert take(client.jobs("todo", group="new"), 1)[0].data == 5
 
     # A deletion that came after the next job would set the position back.
-    client.delete("todo")
+    client.delete_topic("todo")
     client.append("todo", 6)
     with closing(client.jobs("todo", group="new", ttl=600)) as jobs:
         assert next(jobs).data == 6
@@ -398,7 +377,6 @@ run(
     rejections_are_not_treated_as_outages,
     follow_reports_events_and_deletions,
     gaps,
-    watching_pages,
 )
 run(
     limits,

@@ -1,9 +1,11 @@
-"""Checks `put`, `get` and `get_prefix`, which older gateways do not support."""
+"""Checks the methods for keys, and the first result of `watch`."""
 
 import doctest
+import itertools
+from collections.abc import Callable
 
-from indelible import Conflict, Error, LockLost, Unavailable
-from support import GATEWAY, Proxy, client, from_manual, proxied, raises, run
+from indelible import Client, Conflict, Error, LockLost, Unavailable
+from support import GATEWAY, Proxy, client, from_manual, history, proxied, raises, run, take
 
 
 def conditions() -> None:
@@ -34,6 +36,103 @@ def if_last_none() -> None:
     assert client.get("owner") == "ann"
     client.put("owner", "bob")
     assert client.get("owner") == "bob"
+
+
+def keys_and_event_topics() -> None:
+    """Fails if a key method reaches an event topic or refuses a register, or the reverse."""
+    client.append("kinds/events", 1)
+    client.append("kinds/register", 1, keep=True)
+    client.put("kinds/key", "")
+    for call, code in [
+        (lambda: client.get("kinds/events"), "not_a_key"),
+        (lambda: client.put("kinds/events", "2"), "not_a_key"),
+        (lambda: client.delete("kinds/events"), "not_a_key"),
+        (lambda: client.append("kinds/key", 2), "is_key"),
+    ]:
+        with raises(Error) as caught:
+            call()
+        assert (caught.error.code, caught.error.may_have_applied) == (code, False)
+    assert client.get_prefix("kinds/") == {"kinds/key": "", "kinds/register": "1"}
+    assert history("kinds/events") == [1]
+
+    client.append("kinds/key", 2, keep=True)
+    assert client.get("kinds/key") == "2"
+    client.delete("kinds/key")
+    client.delete("kinds/register")
+    client.delete_topic("kinds/events")
+    assert first_watch_result(client, "kinds/") == {}
+
+
+def first_watch_result(reader: Client, prefix: str) -> dict[str, str]:
+    return take(reader.watch(f"{prefix}*"), 1)[0]
+
+
+Read = Callable[[Client, str], dict[str, str]]
+READS: list[Read] = [Client.get_prefix, first_watch_result]
+
+
+def fill_pages(prefix: str) -> list[str]:
+    """Puts enough data between the keys `a` and `z` to separate their pages."""
+    keys = [f"{prefix}m{number}" for number in range(5)]
+    for key in keys:
+        client.put(key, "x" * 150_000)
+    return keys
+
+
+def reads_return_one_state() -> None:
+    """Fails if a read mixes pages from different times, or never ends under constant writes."""
+    filling = fill_pages("one/")
+    rounds = itertools.count(1)
+
+    def write_round(_: str = "") -> bool:
+        number = next(rounds)
+        client.put("one/a", str(number))
+        client.put("one/z", str(number))
+        client.put(f"one/b{number}", "")
+        client.delete(f"one/b{number - 1}")
+        return True
+
+    write_round()
+    for read in READS:
+        # A round of writes follows each page, so every state that a page can see is complete.
+        with proxied(write_round) as reader:
+            values = read(reader, "one/")
+        number = values["one/a"]
+        assert values["one/z"] == number
+        assert list(values) == ["one/a", f"one/b{number}", *filling, "one/z"]
+    for key in filling:
+        client.delete(key)
+
+
+def reads_restart_after_a_gap() -> None:
+    """Fails if a gap between two pages ends a read, or leaves values from before the gap."""
+    filling = fill_pages("gap/")
+
+    def refuse_once(_method: str, path: str) -> tuple[int, str] | None:
+        if "cursor=" not in path or client.get("gap/a") is None:
+            return None
+        client.delete("gap/a")
+        return 410, '{"error": "gone", "message": "truncated"}'
+
+    for read in READS:
+        client.put("gap/a", "1")
+        with proxied() as reader:
+            Proxy.refusal = refuse_once
+            assert list(read(reader, "gap/")) == filling
+    for key in filling:
+        client.delete(key)
+
+
+def gateways_without_cursors() -> None:
+    """Fails if a gateway of 0.10.0 can cut a read short, or cannot serve a single page."""
+    page = '{"keys": [{"key": "a", "slot": 1, "value": "1"}], "next": NEXT}'
+    with proxied() as reader:
+        Proxy.refusal = lambda *_: (200, page.replace("NEXT", "null"))
+        assert reader.get_prefix("") == {"a": "1"}
+        Proxy.refusal = lambda *_: (200, page.replace("NEXT", '"a"'))
+        with raises(Error) as caught:
+            reader.get_prefix("")
+    assert caught.error.code == "unsupported"
 
 
 def lost_response() -> None:
@@ -112,5 +211,6 @@ def first_example() -> None:
     assert not doctest.DocTestRunner(verbose=False).run(example).failed
 
 
-run(conditions, if_last_none)
+run(conditions, if_last_none, keys_and_event_topics)
+run(reads_return_one_state, reads_restart_after_a_gap, gateways_without_cursors)
 run(lost_response, invalid_arguments, foreign_responses, full_store, first_example)

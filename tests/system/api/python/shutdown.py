@@ -74,7 +74,7 @@ def calls_that_outlast_close() -> None:
     slot = closed.append("late", 1)
     assert closed.last("late").slot == slot
     assert [list(iterator) for iterator in iterators] == [[], [], []]
-    assert closed.append_line("late") < closed.delete("late")
+    assert closed.append_line("late") < closed.delete_topic("late")
     assert closed.holder("late") is None
 
 
