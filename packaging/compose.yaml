@@ -26,6 +26,8 @@ x-node: &node
     <<: *cluster
     INDELIBLE_STORE: /var/lib/indelible/store
     INDELIBLE_LISTEN: 0.0.0.0:7000
+    # Only the containers of this project reach the nodes. Never publish a node's port without TLS.
+    INDELIBLE_TLS: "off"
     # At `info`, a node logs each recovery and election. A --log flag would override the user's value.
     INDELIBLE_LOG: ${INDELIBLE_LOG:-info}
     HEALTH_PATH: /readyz

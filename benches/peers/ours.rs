@@ -54,10 +54,11 @@ pub(crate) async fn start(
     let cluster = Cluster::from_addresses(&format!("{name}-{}", links.own[0]), &addresses)?;
     let (cluster, file) = (cluster.with_all_services(), folder.join("cluster.toml"));
     std::fs::create_dir_all(&folder)?;
-    // With TLS, only admins may write keys.
-    std::fs::write(&file, format!("{}\n[tls]\nadmins = [\"{CLIENT}\"]\n", cluster.to_toml()))?;
+    cluster.write(&file)?;
     let (authority, mut dialer) = (layout.authority(&folder)?, Dialer::default());
     if let Some(authority) = &authority {
+        // With TLS, only admins may write keys.
+        std::fs::write(&file, format!("{}\n[tls]\nadmins = [\"{CLIENT}\"]\n", cluster.to_toml()))?;
         let certs = authority.issue(CLIENT)?;
         tls::install(&cluster, Tls::read(Mode::Require, &certs, &cluster, None)?);
         dialer = Dialer::with_certificate(&certs)?;

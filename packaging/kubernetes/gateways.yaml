@@ -40,11 +40,13 @@ spec:
           volumeMounts:
             - {name: tokens, mountPath: /tokens}
             - {name: cluster, mountPath: /etc/indelible}
+            - {name: certs, mountPath: /certs}
             # `backup --erase-hidden` needs room for a copy of the history.
             - {name: tmp, mountPath: /tmp}
       volumes:
         # The files of a Secret belong to root, and to the group `fsGroup`.
         - {name: tokens, secret: {secretName: indelible-tokens, defaultMode: 0440}}
+        - {name: certs, secret: {secretName: indelible-client-gateway, defaultMode: 0440}}
         - {name: cluster, configMap: {name: indelible-cluster}}
         - {name: tmp, emptyDir: {}}
 ---

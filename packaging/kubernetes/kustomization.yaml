@@ -8,7 +8,7 @@ images:
 
 # The overlays. To enable one, remove its `#`. They combine in any order.
 components:
-  # - tls
+  # - plaintext
   # - backup
   # - five
   # - trial

@@ -86,6 +86,8 @@ spec:
             - name: INDELIBLE_ID
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             - {name: INDELIBLE_REPLACE_LOST, value: "1"}
+            # This variable must come after INDELIBLE_ID, which it uses.
+            - {name: INDELIBLE_CERTS, value: /certs/node-$(INDELIBLE_ID)}
           ports: [{name: member, containerPort: 7000}, {name: metrics, containerPort: 9700}]
           livenessProbe: {httpGet: {path: /livez, port: 9700}}
           readinessProbe: {httpGet: {path: /readyz, port: 9700}, periodSeconds: 2}
@@ -99,8 +101,48 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/indelible}
             - {name: cluster, mountPath: /etc/indelible}
+            - {name: certs, mountPath: /certs}
       volumes:
         - {name: cluster, configMap: {name: indelible-cluster}}
+        # The members have one template, so each mounts the keys of all. A `subPath` would hide the
+        # others, but would never get a renewed certificate.
+        - name: certs
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: indelible-node-0
+                  items:
+                    - {key: ca.crt, path: node-0/ca.crt}
+                    - {key: node.crt, path: node-0/node.crt}
+                    - {key: node.key, path: node-0/node.key}
+              - secret:
+                  name: indelible-node-1
+                  items:
+                    - {key: ca.crt, path: node-1/ca.crt}
+                    - {key: node.crt, path: node-1/node.crt}
+                    - {key: node.key, path: node-1/node.key}
+              - secret:
+                  name: indelible-node-2
+                  items:
+                    - {key: ca.crt, path: node-2/ca.crt}
+                    - {key: node.crt, path: node-2/node.crt}
+                    - {key: node.key, path: node-2/node.key}
+              # Only the overlay `five` needs these two.
+              - secret:
+                  name: indelible-node-3
+                  optional: true
+                  items:
+                    - {key: ca.crt, path: node-3/ca.crt}
+                    - {key: node.crt, path: node-3/node.crt}
+                    - {key: node.key, path: node-3/node.key}
+              - secret:
+                  name: indelible-node-4
+                  optional: true
+                  items:
+                    - {key: ca.crt, path: node-4/ca.crt}
+                    - {key: node.crt, path: node-4/node.crt}
+                    - {key: node.key, path: node-4/node.key}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}

@@ -4,6 +4,7 @@ kind: ConfigMap
 metadata: {name: indelible}
 data:
   INDELIBLE_CLUSTER_FILE: /etc/indelible/cluster.toml
+  INDELIBLE_CERTS: /certs
   # The script `pin` sets this: empty volumes then never found another cluster. Put the `#` back
   # before a restore, or to begin an empty cluster.
   # INDELIBLE_CLUSTER_ID: "ID"

@@ -77,6 +77,15 @@ impl Access {
         read_as(path, Access::parse)
     }
 
+    /// Whether a cluster file has a `[tls]` table, even an empty one.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_table(path: &Path) -> Result<bool, Error> {
+        read_as(path, |text| {
+            let file: toml::Table = toml::from_str(text).map_err(|error| error.to_string())?;
+            Ok(file.contains_key("tls"))
+        })
+    }
+
     fn parse(text: &str) -> Result<Access, String> {
         let cluster = Cluster::parse(text)?;
         let File { node, tls, .. } = File::parse(text)?;

@@ -70,6 +70,16 @@ pub(crate) enum Renewal {
     Kept,
 }
 
+/// Returns the names of the subfolders that begin with `prefix`, with the prefix removed.
+pub(crate) fn owners(folder: &Path, prefix: &str) -> Vec<String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name());
+    let owner = |name: OsString| Some(name.to_str()?.strip_prefix(prefix)?.to_owned());
+    let mut owners: Vec<_> = names.filter_map(owner).collect();
+    owners.sort();
+    owners
+}
+
 impl<'a> Folder<'a> {
     pub(crate) fn open(path: &'a Path) -> Result<Folder<'a>, Error> {
         let folder = path.join("ca");
@@ -149,7 +159,8 @@ impl<'a> Folder<'a> {
             let certificate = read_chain(&self.path.join(format!("node-{id}/node.crt")));
             Some((NodeId(node), certificate.ok().and_then(|(certificate, _)| certificate.name())))
         };
-        let mut members: Vec<_> = self.owners("node-").into_iter().filter_map(member).collect();
+        let mut members: Vec<_> =
+            owners(self.path, "node-").into_iter().filter_map(member).collect();
         members.sort();
         members
     }
@@ -162,7 +173,7 @@ impl<'a> Folder<'a> {
 
     /// Returns the clients that do not trust this authority, or whose certificate needs renewal.
     pub(crate) fn outdated_clients(&self) -> Vec<String> {
-        let mut clients = self.owners("client-");
+        let mut clients = owners(self.path, "client-");
         clients.retain(|name| {
             let folder = self.path.join(format!("client-{name}"));
             !matches!(self.authority.added_to(&folder.join("ca.crt")), Ok(None))
@@ -171,14 +182,9 @@ impl<'a> Folder<'a> {
         clients
     }
 
-    /// Returns the names of the subfolders that begin with `prefix`, with the prefix removed.
-    fn owners(&self, prefix: &str) -> Vec<String> {
-        let entries = fs::read_dir(self.path).into_iter().flatten().flatten();
-        let names = entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name());
-        let owner = |name: OsString| Some(name.to_str()?.strip_prefix(prefix)?.to_owned());
-        let mut owners: Vec<_> = names.filter_map(owner).collect();
-        owners.sort();
-        owners
+    /// Whether the client has a subfolder.
+    pub(crate) fn has_client(&self, name: &str) -> bool {
+        self.path.join(format!("client-{name}")).exists()
     }
 
     /// Issues a member's certificate into `node-ID`, unless the existing one needs no renewal.

@@ -49,6 +49,6 @@ spec:
             - {name: backups, persistentVolumeClaim: {claimName: indelible-backups}}
             - {name: scripts, configMap: {name: indelible-backup}}
             - {name: cluster, configMap: {name: indelible-cluster}}
-            # It is used only with the overlay `tls`, which sets INDELIBLE_CERTS.
+            # With the overlay `plaintext`, this Secret does not exist.
             - name: certs
               secret: {secretName: indelible-client-backup, optional: true, defaultMode: 0440}

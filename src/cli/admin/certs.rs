@@ -28,7 +28,7 @@ use crate::tools::certs::{self, Error, Folder, Issued, RENEW_WITHIN, Renewal};
 #[command(after_long_help = "\
 Examples:
   indelible certs make -f room.toml --out certs
-  indelible certs client ann ops --out certs
+  indelible certs client ann --out certs
   indelible node -f room.toml --id 0 --store store --certs certs/node-0
   indelible chat -f room.toml --certs certs/client-ann")]
 pub(crate) struct CertsArgs {
@@ -55,6 +55,10 @@ enum Command {
 /// certificates that are missing, invalid, or due to expire within 90 days. This includes members
 /// that have a directory but are not in the cluster file. To sign with your own CA, first put its
 /// `ca.crt` and `ca.key` in `ca`.
+///
+/// Also issues a client certificate for each name in `admins` that does not have one yet. If the
+/// cluster file has a `[tls]` table, nodes and clients find their certificates in the directory
+/// `certs` beside that file.
 ///
 /// Anyone who has `ca/ca.key` can impersonate any member or client. Do not store it on the members.
 #[derive(clap::Args)]
@@ -167,6 +171,13 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
             let name = name.unwrap_or_else(|| access.name_of(node).into_owned());
             let (path, line) = row(&name, folder.issue_member(node, &name)?);
             rows.push((path, format!("not in the cluster file, {line}")));
+        }
+    }
+    let is_client = |name: &&String| access.node_called(name).is_none();
+    for name in access.admins.difference(&access.denied).filter(is_client) {
+        // Only `certs client` renews a client's certificate, which must then be distributed.
+        if !folder.has_client(name) {
+            rows.push(row(name, folder.issue_client(name)?));
         }
     }
     print(&rows)?;

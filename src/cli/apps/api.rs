@@ -86,7 +86,9 @@ impl ApiArgs {
                     format!("--api {wanted}: {why}. Expected HOST:PORT, such as 127.0.0.1:7081");
                 Failure::new(Status::Usage, line)
             }
-            listener::Error::Other(..) => Failure::new(Status::Unavailable, error),
+            listener::Error::Other(..) | listener::Error::Unprotected(_) => {
+                Failure::new(Status::Unavailable, error)
+            }
         })?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
         let danger = if address.ip().to_canonical().is_loopback() {

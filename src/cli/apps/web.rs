@@ -5,6 +5,7 @@ mod secrets;
 
 use std::path::{Path, PathBuf};
 
+use clap::ValueEnum;
 use futures_util::future::OptionFuture;
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
@@ -13,6 +14,7 @@ use super::api::{Api, ApiArgs};
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
 use crate::cli::common::args::{ClusterArgs, service};
+use crate::cli::common::certificate::{Holder, Selection, TlsFlag};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::suggested_flags::SuggestedFlags;
 use crate::cli::common::{address, environment, given_id};
@@ -88,9 +90,15 @@ pub(crate) struct WebArgs {
     /// Directory containing a certificate created by `indelible certs client`. Pass one directory
     /// for all clusters, or one per cluster file, in the same order. The web UI and the API write
     /// on behalf of their users, so the certificate's name must be listed in `admins` in the
-    /// cluster file
+    /// cluster file. If that file has a `[tls]` table, the default is the only `certs/client-NAME`
+    /// beside it
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", value_delimiter = ',')]
     certs: Vec<PathBuf>,
+    /// TLS mode for connections to the nodes: `require` (the default with a certificate), `prefer`
+    /// while the cluster migrates to TLS, or `off`
+    #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require")]
+    #[arg(value_enum, hide_possible_values = true)]
+    tls: Option<TlsFlag>,
     #[command(flatten)]
     page: PageArgs,
     #[command(flatten)]
@@ -162,12 +170,13 @@ fn cluster_files(args: &WebArgs) -> &[PathBuf] {
 /// Returns the flags with which a different command connects to each of the clusters.
 fn suggested_flags(args: &WebArgs, clusters: &[Cluster]) -> Result<Vec<String>, Failure> {
     let files = if args.replicas.is_empty() { cluster_files(args) } else { &[] };
+    let tls = args.tls.and_then(|mode| mode.to_possible_value());
     let of_cluster = |(at, cluster): (usize, &Cluster)| {
         let flags = SuggestedFlags {
             file: files.get(at).map(PathBuf::as_path),
             cluster_id: id_in_flag(args, at, clusters.len())?,
             certs: args.certs.get(at).or(args.certs.first()).map(PathBuf::as_path),
-            tls: None,
+            tls: tls.as_ref().map(|value| value.get_name()),
         };
         Ok(flags.words(cluster))
     };
@@ -185,9 +194,9 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
         environment::warn_of_ignored_file(&cluster, id);
         expect_id(&cluster, id, None)?;
         client::pin_members(&cluster, None);
-        if let Some(folder) = args.certs.first() {
+        if let Some((mode, folder)) = certificate(args, 0, None)? {
             // Only a cluster file lists the admins, so the nodes alone check the permissions.
-            tls::install(&cluster, Tls::read(Mode::Require, folder, &cluster, None)?);
+            tls::install(&cluster, Tls::read(mode, &folder, &cluster, None)?);
         }
         return Ok(vec![cluster]);
     }
@@ -213,22 +222,28 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
         }
         expect_id(&cluster, id_in_flag(args, at, files.len())?, id_in_file)?;
         client::pin_members(&cluster, Some(file));
-        if let Some(folder) = args.certs.get(at).or(args.certs.first()) {
-            install(folder, &cluster, file)?;
+        if let Some((mode, folder)) = certificate(args, at, Some(file))? {
+            install(mode, &folder, &cluster, file)?;
         }
         clusters.push(cluster);
     }
     Ok(clusters)
 }
 
+/// Selects the certificate for the cluster with the index `at`.
+fn certificate(
+    args: &WebArgs,
+    at: usize,
+    file: Option<&Path>,
+) -> Result<Option<(Mode, PathBuf)>, Failure> {
+    let certs = args.certs.get(at).or(args.certs.first()).map(PathBuf::as_path);
+    Selection { tls: args.tls, certs, file }.select(Holder::Client)
+}
+
 /// Checks the number of certificate folders against the number of cluster files.
 fn check_certs(certs: &[PathBuf], files: usize) -> Result<(), Failure> {
     if certs.len() > 1 && certs.len() != files {
         return Err(usage("--certs: expected one directory, or one per cluster file"));
-    }
-    // This command has no such flag, but must not use plaintext where all other clients refuse to.
-    if certs.is_empty() && std::env::var("INDELIBLE_TLS").is_ok_and(|mode| mode == "require") {
-        return Err(usage("INDELIBLE_TLS=require needs a certificate; pass --certs DIR"));
     }
     Ok(())
 }
@@ -271,8 +286,8 @@ pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
 }
 
 /// Installs the certificate for a cluster.
-fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
-    let tls = Tls::read(Mode::Require, folder, cluster, Some(file))?;
+fn install(mode: Mode, folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
+    let tls = Tls::read(mode, folder, cluster, Some(file))?;
     let name = tls.name();
     // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {

@@ -13,6 +13,7 @@ use crate::node;
 use crate::paxos::Difference;
 use crate::rsm::ArchiveError;
 use crate::server;
+use crate::server::transport::listener;
 use crate::storage::disk::{access, verdict};
 use crate::storage::wal;
 use crate::text::advised::Advised;
@@ -308,6 +309,13 @@ impl From<server::Error<wal::Error>> for Failure {
     fn from(error: server::Error<wal::Error>) -> Failure {
         match error {
             server::Error::Node(error) => Failure::from(error),
+            server::Error::Listen(listener::Error::Unprotected(address)) => Failure::new(
+                Status::Config,
+                format!(
+                    "refusing to listen on {address} without TLS; pass --certs DIR, or on a \
+                     trusted network, pass --tls off"
+                ),
+            ),
             server::Error::Listen(_) => Failure::new(Status::Unavailable, error),
             server::Error::LogFile(error) => Failure::from(error),
             server::Error::Stranger(_) => Failure::new(Status::Config, error),

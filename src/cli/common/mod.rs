@@ -2,6 +2,7 @@
 
 pub(super) mod address;
 pub(super) mod args;
+pub(super) mod certificate;
 pub(super) mod confirm;
 pub(super) mod environment;
 pub(super) mod exit;

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 
 use super::args::ClusterArgs;
+use super::certificate::{Holder, Selection, TlsFlag};
 use super::exit::{Failure, Status};
 use super::suggested_flags::SuggestedFlags;
 use super::{environment, given_id};
 use crate::cli::node::revive::{absolute, flag};
 use crate::client::{ClusterIdentity, LinkError, expect_id, forget_cluster, pin_members};
 use crate::cluster::{Cluster, Service};
-use crate::net::tls::{self, Mode, Tls};
+use crate::net::tls::{self, Tls};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::{Affiliation, ClusterId, StoreOrigin};
@@ -28,36 +29,36 @@ pub(crate) struct RemoteArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", help_heading = "Cluster")]
     cluster_id: Option<ClusterId>,
     /// Directory with the certificate of this member or client, created by `indelible certs`. All
-    /// connections then use mutual TLS
+    /// connections then use mutual TLS. If the cluster file has a `[tls]` table, the default is in
+    /// `certs` beside that file: `node-ID` for a node, or the only `client-NAME` for a client
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", help_heading = HEADING)]
     certs: Option<PathBuf>,
-    /// TLS mode: `require` allows only encrypted connections (the default with --certs), `prefer`
-    /// also allows unencrypted ones while the cluster migrates to TLS, and `off` disables TLS
+    /// TLS mode: `require` allows only encrypted connections (the default with a certificate),
+    /// `prefer` also allows unencrypted ones while the cluster migrates to TLS, and `off` disables
+    /// TLS. A node without a certificate needs `off` to listen beyond loopback
     #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require", help_heading = HEADING)]
     #[arg(value_enum, hide_possible_values = true)]
-    tls: Option<Allowed>,
+    tls: Option<TlsFlag>,
 }
 
 /// The heading of these flags in `--help`.
 const HEADING: &str = "Security";
 
-#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-enum Allowed {
-    Off,
-    Prefer,
-    Require,
-}
-
 impl RemoteArgs {
     /// Returns the cluster that the flags name. Also installs the TLS certificate, and makes
     /// clients of that cluster follow membership changes.
     pub(crate) fn cluster(&self) -> Result<Cluster, Failure> {
-        self.prepared(self.cluster.cluster()?)
+        self.prepared(self.cluster.cluster()?, Holder::Client)
+    }
+
+    /// Like [`RemoteArgs::cluster`], for a process that runs this node.
+    pub(crate) fn cluster_for_node(&self, node: NodeId) -> Result<Cluster, Failure> {
+        self.prepared(self.cluster.cluster()?, Holder::Node(node))
     }
 
     /// Like [`RemoteArgs::cluster`], for a cluster that runs this service.
     pub(crate) fn cluster_of(&self, service: Service) -> Result<Cluster, Failure> {
-        self.prepared(self.cluster.cluster_of(service)?)
+        self.prepared(self.cluster.cluster_of(service)?, Holder::Client)
     }
 
     /// The flags that name the cluster, for work that needs no certificate.
@@ -99,7 +100,17 @@ impl RemoteArgs {
 
     /// Whether the flags ask for encrypted connections.
     pub(crate) fn wants_tls(&self) -> bool {
-        self.tls.map_or(self.certs.is_some(), |allowed| allowed != Allowed::Off)
+        self.tls.map_or(self.certs.is_some(), |allowed| allowed != TlsFlag::Off)
+    }
+
+    /// Whether the user has opted out of TLS.
+    pub(crate) fn is_tls_off(&self) -> bool {
+        self.tls == Some(TlsFlag::Off)
+    }
+
+    /// The settings that select the certificate.
+    pub(crate) fn selection(&self) -> Selection<'_> {
+        Selection { tls: self.tls, certs: self.certs.as_deref(), file: self.file() }
     }
 
     /// Whether any flag names a cluster.
@@ -158,30 +169,17 @@ impl RemoteArgs {
         flags.install(cluster);
     }
 
-    fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
+    fn prepared(&self, cluster: Cluster, holder: Holder) -> Result<Cluster, Failure> {
         given_id::agreed(self.cluster_id, self.cluster.id_in_file())?;
         if self.file().is_none() {
             environment::warn_of_ignored_file(&cluster, self.cluster_id);
         }
         self.remember(&cluster);
         self.install_suggested_flags(&cluster);
-        let mode = match self.tls {
-            Some(Allowed::Off) => return Ok(cluster),
-            Some(Allowed::Prefer) => Mode::Prefer,
-            Some(Allowed::Require) | None => Mode::Require,
-        };
-        match &self.certs {
-            Some(folder) => {
-                let tls = Tls::read(mode, folder, &cluster, self.cluster.file())?;
-                tls.warn_of_expiry();
-                tls::install(&cluster, tls);
-            }
-            None if self.tls.is_some() => {
-                let line =
-                    "`--tls prefer` and `--tls require` need a certificate; pass --certs DIR";
-                return Err(Failure::new(Status::Usage, line));
-            }
-            None => (),
+        if let Some((mode, folder)) = self.selection().select(holder)? {
+            let tls = Tls::read(mode, &folder, &cluster, self.cluster.file())?;
+            tls.warn_of_expiry();
+            tls::install(&cluster, tls);
         }
         Ok(cluster)
     }
@@ -229,12 +227,14 @@ mod tests {
         Ok(words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" "))
     }
 
-    /// Fails if a restarted member gets no certificate, or the restarting member's certificate.
+    /// Fails if a restarted member gets no certificate, or the restarting member's certificate,
+    /// or if it loses the permission to run without TLS.
     #[test]
     fn a_restarted_member_has_a_certificate_of_its_own() {
         let to_flags = |flags: &str| to_flags(&format!("--replicas=h:1,h:2 {flags}"));
         let both = to_flags("--certs=/c/node-0 --tls=prefer").expect("words");
         assert_eq!(both, "--replicas=h:1,h:2 --certs=/c/node-1 --tls=prefer");
+        assert_eq!(to_flags("--tls=off").expect("words"), "--replicas=h:1,h:2 --tls=off");
         let other = to_flags("--certs=/c/mine").expect_err("refused");
         assert!(other.contains("sibling directory named node-1"), "{other}");
     }

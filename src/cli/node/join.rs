@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::preflight::check_service;
 use super::revive::Own;
-use super::{BallastArgs, RunArgs, serve};
+use super::{BallastArgs, RunArgs, plaintext, serve};
 use crate::cli::admin::reconfiguration;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
@@ -61,9 +61,10 @@ pub(crate) struct JoinArgs {
 
 pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
     args.run.tie()?;
-    let cluster = args.cluster.cluster()?;
+    let cluster = args.cluster.cluster_for_node(NodeId(args.id))?;
     let (node, options) = (NodeId(args.id), args.ballast.options()?);
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
+    plaintext::check(&own, &args.run)?;
     let mut made = None;
     if !Store::exists(&args.store) {
         volume::check_inside(&args.store)?;

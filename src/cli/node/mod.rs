@@ -4,6 +4,7 @@ mod faults;
 mod init;
 pub(super) mod join;
 pub(super) mod local;
+mod plaintext;
 mod preflight;
 pub(super) mod replace;
 mod replace_lost;
@@ -86,12 +87,15 @@ pub(super) struct BallastArgs {
 /// A member fsyncs its write-ahead log before it acknowledges anything. Before it votes, it checks
 /// with the other members that its store was not rolled back. If the store has lost data, the
 /// member exits with status 74 and explains how to recover.
+///
+/// A member needs a certificate (see `indelible certs`) if it listens beyond loopback, or if the
+/// cluster file has a `[tls]` table. Otherwise it exits with status 78, unless you pass --tls off.
 #[derive(clap::Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   indelible node -f room.toml --id 0 --store /var/lib/indelible/0
   indelible node -f room.toml --id 0 --store /var/lib/indelible/0 --init
-  indelible node --replicas a:7000,b:7000,c:7000 --id 0 --store /var/lib/indelible/0")]
+  indelible node --replicas a:7000,b:7000,c:7000 --id 0 --store store --certs certs/node-0")]
 pub(super) struct NodeArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -293,9 +297,10 @@ fn check_store_path(own: &Own<'_>) -> Result<(), Failure> {
 pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
     args.run.tie()?;
     warn_of_ignored_variables(args);
-    let cluster = args.cluster.cluster().map_err(retry_if_early)?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
+    let cluster = args.cluster.cluster_for_node(node).map_err(retry_if_early)?;
     let own = Own { cluster: &cluster, named: &args.cluster, node, store };
+    plaintext::check(&own, &args.run)?;
     if args.init.init && Store::is_vacant(store) {
         volume::check_inside(store)?;
     }

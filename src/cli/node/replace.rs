@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::preflight::check_service;
 use super::revive::Own;
-use super::{BallastArgs, RunArgs, serve};
+use super::{BallastArgs, RunArgs, plaintext, serve};
 use crate::cli::admin::reconfiguration::{check_all_listed, check_voter};
 use crate::cli::common::confirm::ConfirmArgs;
 use crate::cli::common::exit::{Failure, Status};
@@ -68,8 +68,10 @@ pub(crate) struct ReplaceArgs {
 
 pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     args.run.tie()?;
-    let (cluster, node) = (args.cluster.cluster()?, NodeId(args.id));
+    let node = NodeId(args.id);
+    let cluster = args.cluster.cluster_for_node(node)?;
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
+    plaintext::check(&own, &args.run)?;
     if Store::is_replacement(&args.store) {
         tracing::warn!(
             "resuming with the store in {}, which an earlier `replace` created. To start over with \

@@ -249,7 +249,7 @@ impl<'a> Runner<'a> {
             ..server::Options::of(storage)
         };
         let is_watched = has_report || args.http.is_some() || monitoring::is_under_systemd();
-        Server::new(self.own.cluster, options)
+        let server = Server::new(self.own.cluster, options)
             .configuration(self.configuration)
             .clients_per_address(args.clients_per_address)
             .log_bytes(args.log_bytes)
@@ -260,8 +260,13 @@ impl<'a> Runner<'a> {
             .trace_texts(args.record_for_replay.then(|| texts::of(service)))
             .meter(is_watched.then(|| self.monitor.meter.clone()))
             .listen(args.listen.clone())
-            .dns_timeout(DNS_TIMEOUT)
-            .tls(self.monitor.tls.clone())
+            .dns_timeout(DNS_TIMEOUT);
+        match self.monitor.tls.clone() {
+            Some(tls) => server.tls(Some(tls)),
+            None if self.own.named.is_tls_off() => server.tls(None),
+            // Without the opt-out, the server stays on loopback.
+            None => server,
+        }
     }
 }
 

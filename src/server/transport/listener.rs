@@ -6,7 +6,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
+use crate::cluster::Cluster;
 use crate::net::dns;
+use crate::paxos::NodeId;
 
 pub(super) const LOG_TARGET: &str = "indelible::transport::listener";
 
@@ -21,6 +23,13 @@ pub enum Error {
     /// The host name cannot be resolved.
     #[error("cannot resolve {0}: {1} (pass --listen 0.0.0.0:PORT to listen without a lookup)")]
     Unknown(String, io::Error),
+    /// Other machines can reach this address, and the node has neither TLS nor opted out of it.
+    #[error(
+        "refusing to listen on {0} without TLS, because anyone who can reach it could read and \
+         write all data. Load a certificate with `tls::install`, or on a trusted network, call \
+         `Server::tls(None)`"
+    )]
+    Unprotected(SocketAddr),
     /// Any other error.
     #[error("cannot listen on {0}: {1}")]
     Other(String, io::Error),
@@ -71,6 +80,26 @@ pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpList
     );
     let all = [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
     bind_first(address, all)
+}
+
+/// Whether the cluster lists a member other than `node` on a different host than that of `address`.
+pub(crate) fn are_others_elsewhere(cluster: &Cluster, node: NodeId, address: &str) -> bool {
+    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+    cluster.nodes.iter().any(|member| member.id != node && host(&member.address) != host(address))
+}
+
+/// Whether other machines can connect to a socket with this address.
+pub(crate) fn is_exposed(address: &SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
+}
+
+/// Whether [`listen_to_others`] would listen beyond loopback. Opens no socket. A name that does not
+/// resolve yet counts as not exposed, so the caller must also check the address that it binds.
+#[cfg(feature = "cli")]
+pub(crate) fn would_expose(address: &str, are_others: bool) -> bool {
+    let Ok(resolved) = address.to_socket_addrs() else { return false };
+    let resolved: Vec<_> = resolved.collect();
+    resolved.iter().any(is_exposed) || are_others && is_loopback_only(address, &resolved)
 }
 
 /// Adds the remedy to the error for a member address that this machine does not have.

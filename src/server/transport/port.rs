@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::listener::{LOG_TARGET, bind};
+use super::listener::{LOG_TARGET, bind, is_exposed};
 use crate::net::dns;
 
 /// The time between two lookups of the member's own name.
@@ -29,15 +29,27 @@ pub(crate) struct Port {
     lookup: Option<BoxFuture<'static, io::Result<Vec<SocketAddr>>>>,
     /// Whether the latest lookup has found no address on which the member can listen.
     is_astray: bool,
+    /// Whether the member ignores the addresses that other machines can reach.
+    stays_on_loopback: bool,
 }
 
 impl Port {
     /// Takes the socket that was opened for `name`, which is HOST:PORT.
-    pub(crate) fn new(socket: TcpListener, name: &str) -> io::Result<Port> {
+    pub(crate) fn new(
+        socket: TcpListener,
+        name: &str,
+        stays_on_loopback: bool,
+    ) -> io::Result<Port> {
         let own = socket.local_addr()?;
         let is_fixed = own.ip().is_unspecified() || name.parse::<SocketAddr>().is_ok();
         let lookup = (!is_fixed).then(|| resolve_after(name, Duration::ZERO));
-        Ok(Port { name: name.to_owned(), sockets: vec![(own, socket)], lookup, is_astray: false })
+        Ok(Port {
+            name: name.to_owned(),
+            sockets: vec![(own, socket)],
+            lookup,
+            is_astray: false,
+            stays_on_loopback,
+        })
     }
 
     /// Waits for a connection at any address. Cancel safe.
@@ -65,6 +77,8 @@ impl Port {
         // A machine that has lost its lease may map its own name to 127.0.1.1.
         let is_public = self.sockets.iter().any(|(own, _)| !own.ip().is_loopback());
         found.retain(|address| !is_public || !address.ip().is_loopback());
+        // A change of the name must not open a member without TLS to the network.
+        found.retain(|address| !self.stays_on_loopback || !is_exposed(address));
         found.iter_mut().for_each(|address| address.set_port(port));
         for address in &found {
             if self.sockets.iter().all(|(own, _)| own != address)
@@ -96,4 +110,21 @@ fn resolve_after(name: &str, delay: Duration) -> BoxFuture<'static, io::Result<V
         tokio::time::sleep(delay).await;
         dns::resolve(&name).await
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a member without TLS follows its name to an address beyond loopback.
+    #[tokio::test]
+    async fn a_plaintext_member_stays_on_loopback() {
+        let address = |text: &str| text.parse::<SocketAddr>().expect("an address");
+        let socket = bind(address("[::1]:0")).expect("any port");
+        let own = socket.local_addr().expect("a bound socket");
+        let mut port = Port::new(socket, "anna:7000", true).expect("a bound socket");
+        port.follow(vec![address("0.0.0.0:7000")]);
+        let addresses: Vec<_> = port.sockets.iter().map(|(address, _)| *address).collect();
+        assert_eq!(addresses, [own]);
+    }
 }

@@ -115,6 +115,6 @@ async fn foreign_address() -> Result<(), Failed> {
     let folder = data()?;
     let flags = "--replicas 192.0.2.1:7000 --id 0 --store store";
     indelible(&format!("format {flags} --ballast 0")).current_dir(&folder).run()?.success()?;
-    let node = indelible(&format!("node {flags}")).current_dir(&folder).run()?;
+    let node = indelible(&format!("node {flags} --tls off")).current_dir(&folder).run()?;
     node.fails(exit::UNAVAILABLE, "pass --listen 0.0.0.0:7000").map(drop)
 }

@@ -110,7 +110,9 @@ impl WebPage {
                 Failure::new(Status::Unavailable, line)
             }
             listener::Error::Unknown(..) => Failure::new(Status::Usage, error),
-            listener::Error::Other(..) => Failure::new(Status::Unavailable, error),
+            listener::Error::Other(..) | listener::Error::Unprotected(_) => {
+                Failure::new(Status::Unavailable, error)
+            }
         })?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
         if !address.ip().to_canonical().is_loopback() && !args.has_entry_rules() {

@@ -5,6 +5,7 @@
 //! without a restart. The way back has the same steps in reverse. At the end the disks must hold
 //! every acknowledged message.
 
+mod defaults;
 mod files;
 mod settings;
 
@@ -30,6 +31,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("network::certificates::a_running_cluster_goes_back_to_plain_text", goes_back),
         test("network::certificates::a_stolen_key_is_shut_out", stolen_key),
     ];
+    tests.extend(defaults::tests());
     tests.extend(files::tests());
     tests.extend(settings::tests());
     tests
@@ -41,13 +43,16 @@ pub(crate) fn tests() -> Vec<Trial> {
 async fn moves() -> Result<(), Failed> {
     let (mut cluster, ops) = format()?;
     let certs = cluster.path("certs");
+    for node in NODES {
+        set_mode(&mut cluster, node, "off");
+    }
     cluster.up().await?;
     let storm = Storm::start(cluster.cluster(), 4);
 
     restart(&mut cluster, "prefer", &storm).await?;
-    chat(&cluster, "")?.success()?;
+    chat(&cluster, "--tls=off")?.success()?;
     restart(&mut cluster, "require", &storm).await?;
-    chat(&cluster, "")?.fails(CONFIG, "requires TLS; pass --certs")?;
+    chat(&cluster, "--tls=off")?.fails(CONFIG, "requires TLS; pass --certs")?;
     encrypted_links(&cluster, 6).await?;
     rights(&cluster)?;
 
@@ -92,9 +97,9 @@ async fn goes_back() -> Result<(), Failed> {
         let _ = storm.take_longest();
         restart(&mut cluster, mode, &storm).await?;
         eprintln!("certificates: to {mode}, a client waits {:.0?} at most", storm.take_longest());
-        chat(&cluster, "")?.success()?;
+        chat(&cluster, "--tls=off")?.success()?;
     }
-    let table = cluster.command("status").run()?.out;
+    let table = cluster.command("status --tls=off").run()?.out;
     assert!(table.contains(" leader ") && !table.contains("encrypted"), "{table}");
     let acknowledged = final_checks::settle(storm, &mut cluster, TIMEOUT).await?;
     final_checks::disks(&mut cluster, &acknowledged)
@@ -149,7 +154,7 @@ fn format() -> Result<(TestCluster, Tls), Failed> {
     let text = fs::read_to_string(&file)?;
     // The clients of the storm have several names.
     replace_file(&file, format!("{text}\n[tls]\nadmins = [\"ops\"]\n"))?;
-    assert_eq!(make(&cluster)?.matches("(new)").count(), 4, "three members and ca");
+    assert_eq!(make(&cluster)?.matches("(new)").count(), 5, "three members, the admin and ca");
     let ops = Tls::read(Mode::Prefer, &certs.join("client-ops"), cluster.cluster(), Some(&file))?;
     tls::install(cluster.cluster(), ops.clone());
     Ok((cluster, ops))
@@ -216,7 +221,7 @@ fn rights(cluster: &TestCluster) -> Result<(), Failed> {
 /// that no member leads.
 fn without_certificate(cluster: &TestCluster) -> Result<(), Failed> {
     for line in ["handover", "backup --to=room.backup", "replace 0 --store=new --ballast=0"] {
-        let why = cluster.command(line).run()?.fails(CONFIG, "")?.err;
+        let why = cluster.command(line).arg("--tls=off").run()?.fails(CONFIG, "")?.err;
         assert!(
             why.ends_with(" rejected the request: this node requires TLS; pass --certs\n"),
             "{line}: {why}"

@@ -8,8 +8,9 @@
 //! `network` creates the hosts, `isolation` cuts single links, `outage` cuts all links, `lossy`
 //! drops packets, `steps` runs the demonstration by views, `polls` cuts the links of the poll
 //! service, and `joins` adds a node. `compose` and `kubernetes` run the files of `packaging` in the
-//! containers of `image`, and `systemd` runs the units. The tests of this file fail if a namespace
-//! has a name (`ip netns`), or if its holder or the child process survives the end of its input.
+//! containers of `image`, `systemd` runs the units, and `trial` runs the recipe for three machines.
+//! The tests of this file fail if a namespace has a name (`ip netns`), or if its holder or the
+//! child process survives the end of its input.
 
 mod compose;
 mod image;
@@ -22,6 +23,7 @@ mod outage;
 mod polls;
 mod steps;
 mod systemd;
+mod trial;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -62,7 +64,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let others = lossy::names().chain(steps::names()).chain(polls::names());
     let containers = [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME]].concat();
     let others = others.chain([joins::NAME].iter().chain(&containers).map(|it| (*it).to_owned()));
-    let others = others.chain([systemd::deployment::NAME.to_owned()]);
+    let others = others.chain([systemd::deployment::NAME, trial::NAME].map(str::to_owned));
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let test = |(group, name): (&str, String)| {
         let tools =
@@ -119,7 +121,7 @@ fn act(words: &[String]) -> Result<(), Failed> {
     let play = play.or_else(|| outage::play(name, &data)).or_else(|| joins::play(name, &data));
     let play =
         play.or_else(|| compose::play(name, &data)).or_else(|| kubernetes::play(name, &data));
-    let play = play.or_else(|| systemd::play(name, &data));
+    let play = play.or_else(|| systemd::play(name, &data)).or_else(|| trial::play(name, &data));
     let play = play.or_else(|| (name == IDLE).then(|| Box::pin(idle(data)) as Scenario));
     let play = play.ok_or_else(|| format!("no play is called {name}"))?;
     block_on(play)

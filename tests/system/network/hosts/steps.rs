@@ -64,8 +64,12 @@ impl Ground for OnHosts {
             None => Hosts::make(options.nodes),
         };
         let hosts = hosts.map_err(|failed| local::Error::System("no hosts", said(&failed)))?;
-        let mut cluster =
-            LocalCluster::format_at(options, self.0.insert(hosts).places(), |config| config)?;
+        let mut places = self.0.insert(hosts).places();
+        for place in &mut places {
+            // A variable, and no flag, because the demonstration replaces the flags of nodes.
+            place.enter.extend(["env", "INDELIBLE_TLS=off"].map(str::to_owned));
+        }
+        let mut cluster = LocalCluster::format_at(options, places, |config| config)?;
         cluster.set_election(ELECTION_TIMEOUT)?;
         Ok(cluster)
     }

@@ -209,7 +209,8 @@ async fn restarts() -> Result<(), Failed> {
     let (taken, own) = (listener.local_addr()?, "-f cluster.toml --id=0 --store=node-0");
     for (flags, cause, is_temporary) in [
         // No machine has this address, which is reserved for documentation.
-        (format!("{own} --listen=192.0.2.1:7000"), "cannot listen on", true),
+        (format!("{own} --listen=192.0.2.1:7000 --tls=off"), "cannot listen on", true),
+        (format!("{own} --listen=192.0.2.1:7000"), "without TLS", false),
         (format!("{own} --listen={taken}"), "is in use by another process", true),
         (format!("{own} --http={taken}"), "--http: address", true),
         (format!("{own} --certs=early"), "not valid yet", true),

@@ -19,7 +19,7 @@ use libtest_mimic::{Failed, Trial};
 
 use super::{TestCluster, shared_id};
 use crate::support::processes::Process;
-use crate::support::{Run, TIMEOUT, certificates, test};
+use crate::support::{Run, TIMEOUT, test};
 
 /// The pause between two questions for the cluster id.
 const ID_INTERVAL: Duration = Duration::from_millis(200);
@@ -245,7 +245,7 @@ async fn warnings() -> Result<(), Failed> {
         if is_expected {
             cluster.expect_warnings(&[WARNING]);
         }
-        cluster.command("status").env_remove(certificates::VARIABLE).run()?;
+        cluster.command("status --tls=off").run()?;
         cluster.wait_for_log(NodeId(0), WARNING).await?;
         drop(cluster);
         assert_eq!(take_findings().contains(WARNING), !is_expected);

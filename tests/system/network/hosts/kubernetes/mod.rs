@@ -62,7 +62,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
 /// or if a pod keeps a capability. The API server only warns of a template; the other scenarios
 /// create the pods of all overlays.
 fn admission(operator: &Operator) -> Result<(), Failed> {
-    const OVERLAYS: [&str; 5] = ["tls", "backup", "five", "trial", "maintenance"];
+    const OVERLAYS: [&str; 5] = ["plaintext", "backup", "five", "trial", "maintenance"];
     let apply = |flags: &str| {
         let script = format!("{APPLY} --dry-run=server --warnings-as-errors {flags}");
         operator.plane.shell(&script).run()
@@ -95,6 +95,7 @@ fn admission(operator: &Operator) -> Result<(), Failed> {
 /// start or the restore pins no id, if the members log no election, or if their default log level
 /// reaches a gateway or overrides the one in `settings.yaml`.
 async fn daily(operator: &mut Operator) -> Result<(), Failed> {
+    operator.follow("certs make").await?;
     operator.follow("secret generic indelible-tokens").await?;
     operator.run(&format!("set +e{}", commands("secret generic indelible-tokens")?)).await?;
     check_pinned(operator).await?;
@@ -110,7 +111,7 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     let level_in = |pod| format!("kubectl exec {pod} -- printenv INDELIBLE_LOG");
     operator.expect(1, &level_in("deploy/indelible-gateway")).await?;
     let status = operator.run("kubectl exec indelible-0 -- indelible status").await?;
-    assert!(!status.contains("INFO"), "{status}");
+    assert!(!status.contains("INFO") && status.contains("encrypted"), "{status}");
     let written = operator.expect(1, "kubectl exec indelible-0 -- touch /tmp/file").await?;
     assert!(written.contains("Read-only file system"), "{written}");
 
@@ -133,7 +134,7 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     assert!(operator.send("second").await?.contains("first"));
 
     // Member 0 alone must have all lines.
-    let verify = "kubectl exec indelible-0 -- indelible verify | grep identical";
+    let verify = "kubectl exec deploy/indelible-gateway -- indelible verify | grep identical";
     operator.run(&format!("until {verify}; do sleep 0.1; done")).await?;
     operator.run("kubectl label pvc/data-indelible-{1,2} lost=true").await?;
     operator.run("kubectl delete --wait=false pod/indelible-{1,2}").await?;
@@ -194,17 +195,18 @@ fn wait_until_ready(pod: &str) -> String {
     )
 }
 
-/// Fails if TLS cannot be turned on later, if a member gets another's certificate, if a gateway or
-/// the Job is no admin, if a failed backup removes a generation, if a refused restore changes a
-/// store, or if a former store is removed.
+/// Fails if `plaintext` needs a certificate, if TLS cannot be turned on later, if a member gets
+/// another's certificate, if a gateway or the Job is no admin, if a failed backup removes a
+/// generation, if a refused restore changes a store, or if a former store is removed.
 async fn restore(operator: &mut Operator) -> Result<(), Failed> {
+    operator.enable("plaintext")?;
     operator.enable("backup")?;
     operator.edit("backup/job.yaml", "value: \"7\"", "value: \"2\"")?;
     operator.follow("secret generic indelible-tokens").await?;
     back_up(operator, "plain", "Succeeded").await?;
 
     operator.follow("certs make").await?;
-    operator.enable("tls")?;
+    operator.disable("plaintext")?;
     operator.follow(RESTART).await?;
     operator.send(&"long ".repeat(30_000)).await?;
     save(operator).await?;

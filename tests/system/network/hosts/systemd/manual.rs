@@ -3,7 +3,7 @@
 pub(super) const BACKUP: &str = include_str!("../../../../../docs/backup.md");
 pub(super) const DEPLOY: &str = include_str!("../../../../../docs/deploy.md");
 pub(super) const LOCKS: &str = include_str!("../../../../../docs/locks.md");
-pub(super) const RUNNING: &str = include_str!("../../../../../docs/running.md");
+pub(crate) const RUNNING: &str = include_str!("../../../../../docs/running.md");
 
 /// Returns the text between a heading and the next one.
 pub(super) fn section<'p>(page: &'p str, heading: &str) -> &'p str {
@@ -30,7 +30,7 @@ pub(super) fn commands(page: &str, text: &str) -> String {
 
 /// Returns all blocks of a section as scripts. Panics unless there are `N`, so that a test cannot
 /// miss a new step.
-pub(super) fn steps<const N: usize>(page: &str, heading: &str) -> [String; N] {
+pub(crate) fn steps<const N: usize>(page: &str, heading: &str) -> [String; N] {
     let blocks = blocks(section(page, heading));
     let steps: Vec<_> =
         blocks.map(|it| script(it.trim_start_matches(char::is_alphabetic))).collect();

@@ -4,7 +4,7 @@
 
 pub(super) mod deployment;
 mod machine;
-mod manual;
+pub(super) mod manual;
 
 use std::fs;
 use std::os::unix::fs::symlink;
