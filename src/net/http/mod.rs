@@ -5,7 +5,7 @@
 //! | limit | past it |
 //! |---|---|
 //! | [`READ_TIMEOUT`] for a request's headers, also between requests | the connection closes |
-//! | [`BUFFER_BYTES`] of headers | 431 |
+//! | [`BUFFER_BYTES`] of headers, or [`HEADERS_MAX`] headers | 431 |
 //! | [`CROWDED_PERCENT`] of the connections | each response closes its connection |
 //! | [`Limits::connections`] | a connection without a request gives way; else 503 |
 //! | [`Limits::bytes_per_second`] from one connection, WebSockets too | reading pauses |
@@ -65,6 +65,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The maximum size of a connection's read buffer, and of its write buffer.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// The maximum number of headers in a request. This is hyper's default. Setting it would cost an
+/// allocation per request.
+const HEADERS_MAX: usize = 100;
 
 /// The time that a new connection has for its first request before it may be evicted.
 const EVICTION_DELAY: Duration = Duration::from_millis(50);

@@ -16,7 +16,7 @@ use tokio::io::{AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::BUFFER_BYTES;
+use super::{BUFFER_BYTES, HEADERS_MAX};
 
 /// The interval at which a slow request checks its client. Quicker responses are written whole.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -112,7 +112,11 @@ fn explain(response: &[u8]) -> Option<Vec<u8>> {
     if !response.starts_with(b"HTTP/1.1 414 ") && !response.starts_with(b"HTTP/1.1 431 ") {
         return None;
     }
-    let why = format!("the URL and headers together exceed the limit of {BUFFER_BYTES} bytes");
+    // The response of hyper is the same for both limits.
+    let why = format!(
+        "the request has more than {HEADERS_MAX} headers, or its URL and headers together exceed \
+         {BUFFER_BYTES} bytes"
+    );
     let body = serde_json::json!({ "error": "too_long", "message": why }).to_string();
     let headers = format!("content-type: application/json\r\ncontent-length: {}", body.len());
     let (before, after) = std::str::from_utf8(response).ok()?.split_once("content-length: 0")?;

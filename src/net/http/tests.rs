@@ -157,6 +157,17 @@ async fn headers_have_a_timeout_and_a_size_limit() {
     assert!(response(&mut stalled).await.starts_with("HTTP/1.1 405"));
 }
 
+/// Fails if the limit on the number of headers differs from the one in the error.
+#[tokio::test]
+async fn too_many_headers_are_reported_as_such() {
+    let address = start(8, None).await;
+    let request = |headers| format!("GET / HTTP/1.1\r\n{}\r\n", "A: a\r\n".repeat(headers));
+    assert!(response(&mut send(address, &request(100)).await).await.ends_with("page"));
+    let refusal = response(&mut send(address, &request(101)).await).await;
+    assert!(refusal.starts_with("HTTP/1.1 431"), "{refusal}");
+    assert!(refusal.contains("more than 100 headers"), "{refusal}");
+}
+
 /// Fails if a half-closed connection is taken for a closed one, or if the byte that distinguishes
 /// them is missing from the response or is there twice.
 #[tokio::test]
