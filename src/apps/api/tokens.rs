@@ -22,8 +22,8 @@ use crate::text::{self, escape::is_harmful};
 /// The delay before a failed claim of a name is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The minimum length of a secret that causes no warning.
-const SECRET_BYTES_SAFE: usize = 16;
+/// The minimum length of a secret. The API does not limit guesses.
+const SECRET_BYTES_MIN: usize = 16;
 
 const FORMAT: &str = "expected `NAME SECRET [PERMISSION...]`, separated by spaces";
 
@@ -91,12 +91,13 @@ impl TokenFile {
         self.tokens.subscribe()
     }
 
-    /// Reloads the file when it changes, and at SIGHUP. After an error, the former tokens stay.
+    /// Reloads the file when it changes, and at SIGHUP. After an error, see [`survivors`].
     pub(super) async fn follow(&mut self, monitor: &GatewayMonitor) {
         let Some(file) = &mut self.file else { return };
         monitor.set_reload_failed("tokens", false);
         loop {
-            let tokens = file.next().await.and_then(|bytes| parse(&bytes));
+            let bytes = file.next().await;
+            let tokens = bytes.as_deref().map_err(String::clone).and_then(parse);
             monitor.set_reload_failed("tokens", tokens.is_err());
             let path = file.path().display();
             match tokens {
@@ -113,8 +114,13 @@ impl TokenFile {
                     }
                 }
                 Err(why) => {
+                    // A file that cannot be read does not show that any token was removed.
+                    if let Ok(bytes) = &bytes {
+                        self.tokens.send_modify(|tokens| *tokens = survivors(tokens, bytes));
+                    }
+                    let count = self.tokens.borrow().len();
                     tracing::error!(
-                        "cannot reload {path}: {why}; the previous tokens remain valid"
+                        "cannot reload {path}: {why}; {count} of the previous tokens remain valid"
                     );
                 }
             }
@@ -153,19 +159,11 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
 fn parse(file: &[u8]) -> Result<Tokens, String> {
     let mut tokens = Tokens::new();
     for (number, line) in (1..).zip(text::decode(file).map_err(|it| it.to_string())?.lines()) {
-        // Concatenated files may have a byte order mark in the middle.
-        let words = line.trim_start_matches('\u{feff}').split_whitespace();
-        let words: Vec<&str> = words.take_while(|word| !word.starts_with('#')).collect();
+        let words = words(line);
         if words.is_empty() {
             continue;
         }
         let (secret, token) = parse_line(&words).map_err(|why| format!("line {number}: {why}"))?;
-        if secret.len() < SECRET_BYTES_SAFE {
-            tracing::warn!(
-                "the secret on line {number} of the tokens file is short enough to be guessed; \
-                 generate a stronger one with `openssl rand -hex 16`"
-            );
-        }
         if tokens.insert(SecretHash::of(secret), token.clone()).is_some_and(|old| old != token) {
             return Err(format!("line {number}: this secret is already used on an earlier line"));
         }
@@ -173,13 +171,44 @@ fn parse(file: &[u8]) -> Result<Tokens, String> {
     Ok(tokens)
 }
 
+/// Returns the tokens that remain valid although the file has an error: those whose secret is still
+/// in the file. An error on one line must not undo a revocation on a different line.
+fn survivors(previous: &Tokens, file: &[u8]) -> Tokens {
+    // Secrets are ASCII, so they can be found even if the error is in the encoding.
+    let text = match text::decode(file) {
+        Ok(text) => text.to_string(),
+        Err(_) => String::from_utf8_lossy(file).replace('\0', ""),
+    };
+    let mut tokens = Tokens::new();
+    for words in text.split(['\n', '\r']).map(words) {
+        for hash in words.iter().copied().map(SecretHash::of) {
+            let Some(token) = previous.get(&hash) else { continue };
+            // A valid line may have reduced the permissions. A repeated secret is ambiguous.
+            let token = match parse_line(&words) {
+                Ok((secret, edited))
+                    if SecretHash::of(secret) == hash && !tokens.contains_key(&hash) =>
+                {
+                    edited
+                }
+                _ => token.clone(),
+            };
+            tokens.insert(hash, token);
+        }
+    }
+    tokens
+}
+
+/// Returns the words of a line, without its comment.
+fn words(line: &str) -> Vec<&str> {
+    // Concatenated files may have a byte order mark in the middle.
+    let words = line.trim_start_matches('\u{feff}').split_whitespace();
+    words.take_while(|word| !word.starts_with('#')).collect()
+}
+
 fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
     let [name, secret, ref rights @ ..] = *words else { return Err(FORMAT.to_owned()) };
     let has_separator = name.ends_with([',', ';', ':', '=']) || secret.ends_with([',', ';']);
-    // Reject a header line such as `NAME SECRET`, which would become a guessable token.
-    let is_header = ["secret", "token"].iter().any(|it| secret.eq_ignore_ascii_case(it))
-        && name.eq_ignore_ascii_case("name");
-    if has_separator || is_header {
+    if has_separator {
         return Err(FORMAT.to_owned());
     }
     if Rights::parse(&[secret]).is_ok() {
@@ -192,7 +221,14 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
         return Err("the secret contains a non-ASCII character, which may be invisible".into());
     }
     check_name(name)?;
-    Ok((secret, Token { name: name.to_owned(), rights: Rights::parse(rights)? }))
+    let rights = Rights::parse(rights)?;
+    if secret.len() < SECRET_BYTES_MIN {
+        return Err(format!(
+            "the secret is shorter than {SECRET_BYTES_MIN} bytes; generate one with `openssl rand \
+             -hex 16`"
+        ));
+    }
+    Ok((secret, Token { name: name.to_owned(), rights }))
 }
 
 #[cfg(test)]
@@ -206,14 +242,20 @@ mod tests {
             let rights = Rights::parse(rights).expect("rights");
             (SecretHash::of(secret), Token { name: name.to_owned(), rights })
         };
-        let expected = Tokens::from([token("s#1=", "zoë", &[]), token("s2", "bob", &["read"])]);
-        let clean = "zoë s#1=\nbob s2 read\n";
-        let utf16 = "\u{feff}zoë s#1=\r\nbob s2 read".encode_utf16().flat_map(u16::to_le_bytes);
+        let expected = Tokens::from([
+            token("s#1=456789abcdef", "zoë", &[]),
+            token("s23456789abcdefg", "bob", &["read"]),
+        ]);
+        let clean = "zoë s#1=456789abcdef\nbob s23456789abcdefg read\n";
+        let utf16 = "\u{feff}zoë s#1=456789abcdef\r\nbob s23456789abcdefg read"
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes);
         let files = [
             clean.into(),
             clean.repeat(2).into(),
             format!("\u{feff}{}", clean.replace('\n', " \r\n\u{feff}")).into(),
-            "# NAME SECRET\n\n  zoë\ts#1=  # cron\nbob\u{a0}s2 READ".into(),
+            "# NAME SECRET\n\n  zoë\ts#1=456789abcdef  # cron\nbob\u{a0}s23456789abcdefg READ"
+                .into(),
             utf16.collect::<Vec<u8>>(),
         ];
         for file in files {
@@ -247,8 +289,39 @@ mod tests {
             "NAME SECRET",
         ];
         for line in lines {
-            let why = parse(format!("ann first\n{line}\n").as_bytes()).expect_err(line);
+            // The secrets are long enough, so that each line has only the error that it shows.
+            let file = format!("ann first\n{line}\n")
+                .replace("first", "first-0123456789")
+                .replace("hunter2", "hunter2-01234567");
+            let why = parse(file.as_bytes()).expect_err(line);
             assert!(why.starts_with("line 2: ") && !why.contains("hunter2"), "{line}: {why}");
+        }
+    }
+
+    #[test]
+    fn secret_needs_16_bytes() {
+        assert_eq!(parse(b"ann 0123456789abcdef").map(|tokens| tokens.len()), Ok(1));
+        let why = parse(b"ann 0123456789abcde").expect_err("15 bytes");
+        assert!(why.starts_with("line 1: the secret is shorter than 16 bytes"), "{why}");
+    }
+
+    /// Fails if an error keeps a removed token or permission, adds a token, or revokes a token that
+    /// is still in the file.
+    #[test]
+    fn file_with_an_error_revokes_only_what_it_no_longer_lists() {
+        let file = |text: &str| text.replace('@', "0123456789abcdef-").into_bytes();
+        let previous = parse(&file("ann @a\nbob @b read")).expect("tokens");
+        let cases = [
+            ("ann @a\ncid @c topcs", "ann @a"),
+            ("ann @a\n# bob @b read\noops", "ann @a"),
+            ("ann @a\nbob @b raed\ncid @c", "ann @a\nbob @b read"),
+            ("ann @a read\nbob short", "ann @a read"),
+            ("cid @b\nbob @b read", "bob @b read"),
+            ("ann @a\rcid @c\r", "ann @a"),
+        ];
+        for (edited, expected) in cases {
+            parse(&file(edited)).expect_err(edited);
+            assert_eq!(Ok(survivors(&previous, &file(edited))), parse(&file(expected)), "{edited}");
         }
     }
 }

@@ -25,10 +25,11 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_API", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
     api: Option<String>,
-    /// File of API tokens, one `NAME SECRET` per line. To restrict a token, add permissions after
-    /// its secret: an access level (`read` or `write`) and the resources that it may use (`room`,
-    /// `locks`, `polls`, `topics`, `topic:NAME`). The file is reloaded when it changes, and on
-    /// SIGHUP. Configuring tokens disables the API's Host header check
+    /// File of API tokens, one `NAME SECRET` per line. A secret needs at least 16 bytes. To
+    /// restrict a token, add permissions after its secret: an access level (`read` or `write`) and
+    /// the resources that it may use (`room`, `locks`, `polls`, `topics`, `topic:NAME`). The file
+    /// is reloaded when it changes, and on SIGHUP. Configuring tokens disables the API's Host
+    /// header check
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command

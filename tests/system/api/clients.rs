@@ -123,9 +123,9 @@ async fn accept_request(listener: &TcpListener, expected: &str) -> Result<TcpStr
 /// is down. The script says what each check guards.
 pub(super) async fn behind_nginx() -> Result<(), Failed> {
     let (cluster, ports) = (running("all", 1).await?, Ports::reserve(2)?);
-    std::fs::write(cluster.path("tokens"), "app secret\n")?;
+    std::fs::write(cluster.path("tokens"), "app secret-0123456789abcdef\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
-    gateway.http.bearer("secret").call("GET /v1/lines").await?.ok();
+    gateway.http.bearer("secret-0123456789abcdef").call("GET /v1/lines").await?.ok();
     let [proxy, down] = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at)));
     let servers = nginx_configuration(&proxy, [&gateway.http.address, &down])?;
     let _nginx = nginx(cluster.folder(), &servers, ports.port(0)).await?;

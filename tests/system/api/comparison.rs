@@ -22,11 +22,11 @@ const JSON: &str = "Content-Type: application/json";
 const LATIN_1: &str = "Content-Type: text/plain; charset=ISO-8859-1";
 const JSON_LATIN_1: &str = "Content-Type: application/json; charset=ISO-8859-1";
 const STREAM: &str = "Accept: text/event-stream";
-const READER: &str = "Authorization: Bearer reader-secret";
+const READER: &str = "Authorization: Bearer reader-secret-16";
 const ALERT: &[u8] = br#"{"text":"disk full"}"#;
 
 const TOKENS: &str =
-    "\u{feff}# callers\r\ncron writer-secret\r\nboard reader-secret READ # a wall\n";
+    "\u{feff}# callers\r\ncron writer-secret-16\r\nboard reader-secret-16 READ # a wall\n";
 
 /// The fields whose values differ between two clusters, or may change. Only their types count.
 const VARYING: [&str; 10] = [
@@ -72,11 +72,11 @@ const CASES: &[Case] = &[
     ("GET /v1/lines?from=99999", "", b""),
     ("HEAD /v1/lines", "", b""),
     ("PATCH /v1/lines", "", b""),
-    ("POST /hooks/writer-secret", JSON, br#"{"text":"up","channel":"ops","icon_emoji":":x:"}"#),
-    ("POST /hooks/writer-secret", "", b"payload=%7B%22text%22%3A%22gr%C3%BCn%22%7D"),
-    ("POST /hooks/writer-secret", JSON, br#"{"attachments":[{"fallback":"firing"}]}"#),
-    ("POST /hooks/writer-secret", JSON, b"{}"),
-    ("POST /hooks/reader-secret", JSON, ALERT),
+    ("POST /hooks/writer-secret-16", JSON, br#"{"text":"up","channel":"ops","icon_emoji":":x:"}"#),
+    ("POST /hooks/writer-secret-16", "", b"payload=%7B%22text%22%3A%22gr%C3%BCn%22%7D"),
+    ("POST /hooks/writer-secret-16", JSON, br#"{"attachments":[{"fallback":"firing"}]}"#),
+    ("POST /hooks/writer-secret-16", JSON, b"{}"),
+    ("POST /hooks/reader-secret-16", JSON, ALERT),
     ("PUT /v1/locks/a,b%2Fc/holds/1?ttl_ms=600000", "", b""),
     ("PUT /v1/locks/a/holds/2", JSON, b"{}"),
     ("PUT /v1/locks/a/holds/3?wait_ms=0", JSON, b"null"),
@@ -104,12 +104,12 @@ const CASES: &[Case] = &[
     ("GET /v1/topics", "", b""),
     ("DELETE /v1/topics/t", JSON, br#"{"before":3}"#),
     ("DELETE /v1/topics/t", "", b""),
-    ("POST /hooks/writer-secret?channel=ops", JSON, ALERT),
-    ("POST /hooks/writer-secret?a=1&a=2&flag&%ff=", JSON, ALERT),
-    ("POST /hooks/writer-secret", "If-Match: \"4\"", ALERT),
-    ("POST /hooks/writer-secret", JSON, br#"{"attachments":["a",{"text":{"text":"b"}}]}"#),
-    ("POST /hooks/writer-secret", JSON, br#"{"blocks":[{"title":"a"},{"fallback":"b"}]}"#),
-    ("POST /hooks/writer-secret", JSON_LATIN_1, r#"{"text":"Köln"}"#.as_bytes()),
+    ("POST /hooks/writer-secret-16?channel=ops", JSON, ALERT),
+    ("POST /hooks/writer-secret-16?a=1&a=2&flag&%ff=", JSON, ALERT),
+    ("POST /hooks/writer-secret-16", "If-Match: \"4\"", ALERT),
+    ("POST /hooks/writer-secret-16", JSON, br#"{"attachments":["a",{"text":{"text":"b"}}]}"#),
+    ("POST /hooks/writer-secret-16", JSON, br#"{"blocks":[{"title":"a"},{"fallback":"b"}]}"#),
+    ("POST /hooks/writer-secret-16", JSON_LATIN_1, r#"{"text":"Köln"}"#.as_bytes()),
     ("POST /v1/lines", LATIN_1, "Köln".as_bytes()),
     ("POST /v1/lines", LATIN_1, "”Á”".as_bytes()),
     ("POST /v1/lines", "Content-Type: text/plain; charset=utf8mb4", "Köln".as_bytes()),
@@ -145,11 +145,11 @@ const CASES: &[Case] = &[
     ("POST /v1/lines", "Idempotency-Key: a\r\nIdempotency-Key: b", b"hi"),
     ("POST /v1/lines", "Idempotency-Key: \"k\"", b"once"),
     (
-        "POST /hooks/writer-secret",
+        "POST /hooks/writer-secret-16",
         JSON,
         br#"{"text":"a\n<http://b|c>","attachments":[{"text":"d"}]}"#,
     ),
-    ("POST /hooks/writer-secret", JSON, br#"{"text":"a","blocks":[{"text":"b"}]}"#),
+    ("POST /hooks/writer-secret-16", JSON, br#"{"text":"a","blocks":[{"text":"b"}]}"#),
 ];
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -196,7 +196,7 @@ impl Side {
 
     /// Sends a request, and returns what a caller sees: the answer, and the room's new lines.
     async fn outcome(&mut self, (request, header, body): &Case) -> Result<Value, Failed> {
-        let writer = self.gateway.http.bearer("writer-secret");
+        let writer = self.gateway.http.bearer("writer-secret-16");
         let http = match *header {
             "" => writer.clone(),
             READER => self.gateway.http.with(READER),

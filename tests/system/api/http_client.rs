@@ -56,8 +56,6 @@ impl ApiGateway {
         flags: &str,
         variables: &[(&str, &str)],
     ) -> Result<ApiGateway, Failed> {
-        // The tests write short secrets, which are easier to read.
-        cluster.expect_warnings(&["is short enough to be guessed"]);
         let ports = Ports::reserve(1)?;
         let address = format!("127.0.0.1:{}", ports.port(0));
         let log = cluster.path(&format!("gateway-{}.log", ports.port(0)));

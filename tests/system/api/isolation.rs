@@ -155,7 +155,7 @@ async fn released_client() -> Result<(), Failed> {
 import logging, sys
 from indelible import Client
 logging.basicConfig()
-with Client(sys.argv[1], secret="payroll", timeout=120) as client, client.lock("report"):
+with Client(sys.argv[1], secret="payroll-0123456789abcdef", timeout=120) as client, client.lock("report"):
     print("acquired")
 "#;
     let shared = SharedGateway::start().await?;
@@ -191,9 +191,13 @@ impl SharedGateway {
     async fn start_on(cluster: TestCluster) -> Result<SharedGateway, Failed> {
         raise_file_limit();
         cluster.expect_warnings(&["rejecting requests: too many"]);
-        fs::write(cluster.path("tokens"), "payroll payroll\ncrawler crawler\n")?;
+        fs::write(
+            cluster.path("tokens"),
+            "payroll payroll-0123456789abcdef\ncrawler crawler-0123456789abcdef\n",
+        )?;
         let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
-        let [payroll, crawler] = ["payroll", "crawler"].map(|secret| gateway.http.bearer(secret));
+        let [payroll, crawler] = ["payroll", "crawler"]
+            .map(|name| gateway.http.bearer(&format!("{name}-0123456789abcdef")));
         let grant = payroll.call("PUT /v1/locks/payday/holds/1?ttl_ms=600000").await?.ok();
         crawler.call("PUT /v1/locks/index/holds/first?ttl_ms=600000").await?.ok();
         Ok(SharedGateway { gateway, payroll, crawler, grant, cluster })
@@ -297,7 +301,7 @@ impl SharedGateway {
         put("invoices", 1).await?.ok();
         let other = ApiGateway::start(&self.cluster, "--tokens=tokens").await?;
         let queue = "PUT /v1/locks/invoices/holds/2?ttl_ms=600000&wait_ms=1";
-        other.http.bearer("payroll").call(queue).await?.fails("423 waiting");
+        other.http.bearer("payroll-0123456789abcdef").call(queue).await?.fails("423 waiting");
         let is_rejected = async || Ok(put("invoices", 2).await?.error() == "429 limit");
         until("the queued hold is rejected", is_rejected).await?;
 

@@ -310,20 +310,23 @@ async fn tokens() -> Result<(), Failed> {
     web("--api=0.0.0.0:0")?.fails(USAGE, "--tokens")?;
     web("--api=127.0.0.1:0 --tokens=tokens")?.fails(MISSING, "tokens")?;
     let write = |text: &str| fs::write(cluster.path("tokens"), text);
+    write("cron x\n")?;
+    web("--api=127.0.0.1:0 --tokens=tokens")?.fails(CONFIG, "shorter than 16 bytes")?;
     write("cron\n")?;
     web("--api=127.0.0.1:0 --tokens=tokens")?.fails(CONFIG, "tokens: line 1")?;
 
-    write("\u{feff}# callers\r\ncron secret-1\r\nboard secret-2 read\r\n")?;
+    write("\u{feff}# callers\r\ncron secret-1-of-a-bot\r\nboard secret-2-of-a-bot read\r\n")?;
     let mut gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let http = gateway.http.clone();
-    let [cron, board, late] = ["secret-1", "secret-2", "secret-3"].map(|it| http.bearer(it));
+    let [cron, board, late] =
+        ["secret-1-of-a-bot", "secret-2-of-a-bot", "secret-3-of-a-bot"].map(|it| http.bearer(it));
     for stranger in [&http, &late] {
         for request in ["GET /v1/lines", "GET /v1/locks", "GET /v1/polls/1", "POST /hooks/cron"] {
             stranger.call(request).await?.fails("401 unauthorized");
         }
     }
     let hold = "/v1/locks/a/holds/1";
-    let writes = ["/v1/lines", "/v1/polls", "/v1/polls/1/close", "/hooks/secret-2", hold];
+    let writes = ["/v1/lines", "/v1/polls", "/v1/polls/1/close", "/hooks/secret-2-of-a-bot", hold];
     let others = [format!("PUT {hold}"), format!("DELETE {hold}")];
     for request in writes.map(|path| format!("POST {path}")).iter().chain(&others) {
         board.call(request).await?.fails("403 forbidden");
@@ -335,15 +338,17 @@ async fn tokens() -> Result<(), Failed> {
         assert_eq!(stream.event().await?.data["sender"], "cron");
     }
 
-    write("cron secret-1\nlate secret-3 writes\n")?;
+    write("cron secret-1-of-a-bot\nlate secret-3-of-a-bot writes\n")?;
     gateway.process.signal(Signal::HUP)?;
     until("the error is logged", async || Ok(gateway.log().contains("line 2: unknown permission")))
         .await?;
-    board.call("GET /v1/locks").await?.ok();
-    write("cron secret-1\nlate secret-3\n")?;
     assert_eq!(lost.next().await?, None);
     board.call("GET /v1/locks").await?.fails("401 unauthorized");
-    late.call("GET /v1/locks").await?.ok();
+    late.call("GET /v1/locks").await?.fails("401 unauthorized");
+    cron.call("GET /v1/locks").await?.ok();
+    write("cron secret-1-of-a-bot\nlate secret-3-of-a-bot\n")?;
+    until("the new token works", async || Ok(late.call("GET /v1/locks").await?.status == 200))
+        .await?;
     cron.append("still").await?;
     assert_eq!(valid.event().await?.data["text"], "still");
     until("the new name is reserved", async || {
@@ -356,7 +361,7 @@ async fn tokens() -> Result<(), Failed> {
     until("the warning is logged", async || Ok(gateway.log().contains("contains no tokens")))
         .await?;
     cron.call("GET /v1/locks").await?.fails("401 unauthorized");
-    write("cron secret-1\n")?;
+    write("cron secret-1-of-a-bot\n")?;
     let is_valid = async || Ok(cron.call("GET /v1/locks").await?.status == 200);
     until("the token is valid again", is_valid).await?;
     assert!(!gateway.log().contains("secret-"), "{}", gateway.log());

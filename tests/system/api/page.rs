@@ -21,9 +21,9 @@ pub(super) async fn run() -> Result<(), Failed> {
     let (cluster, ports) = (running("all", 1).await?, Ports::reserve(1)?);
     let page = format!("--listen=127.0.0.1:{} --join-code=open-sesame", ports.port(0));
     cluster.command(&format!("web --api=127.0.0.1:0 {page}")).run()?.fails(USAGE, "--tokens")?;
-    fs::write(cluster.path("tokens"), "cron secret")?;
+    fs::write(cluster.path("tokens"), "cron secret-0123456789abcdef")?;
     let gateway = ApiGateway::start(&cluster, &format!("--tokens=tokens {page}")).await?;
-    let cron = gateway.http.bearer("secret");
+    let cron = gateway.http.bearer("secret-0123456789abcdef");
     cron.key("p").send("POST /v1/polls", r#"{"question":"Go?"}"#).await?.ok();
 
     let (mut socket, _) = connect_async(format!("ws://127.0.0.1:{}/socket", ports.port(0))).await?;

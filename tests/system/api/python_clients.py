@@ -10,7 +10,7 @@ import httpx
 import httpx_sse
 import requests
 
-URL, AUTH = sys.argv[1], ("app", "secret")
+URL, AUTH = sys.argv[1], ("app", "secret-0123456789abcdef")
 STREAM = {"Accept": "text/event-stream"}
 TEXT = "done \u2705 in K\u00f6ln\u2028next\u2029last"
 

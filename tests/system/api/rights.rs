@@ -25,9 +25,9 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
         ("write polls", "POST /v1/polls"),
         ("write polls", "POST /v1/polls/1/close"),
     ];
-    let secret = |rights: &str| rights.replace(' ', "-");
+    let secret = |rights: &str| rights.replace(' ', "-") + "-0123456789abcdef";
     let line = |(rights, _): (&str, &str)| format!("ann {} {rights}\n", secret(rights));
-    fs::write(cluster.path("tokens"), routes.map(line).concat() + "bob all\n")?;
+    fs::write(cluster.path("tokens"), routes.map(line).concat() + "bob all-0123456789abcdef\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let http = &gateway.http;
     for (needed, request) in routes {
@@ -45,12 +45,18 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
         assert_eq!(basic.call("GET /v1/lines").await?.status, status, "{credentials}");
     }
 
-    http.bearer("all").send("POST /v1/polls", r#"{"question":"Secret?"}"#).await?.ok();
-    http.bearer("all").call("POST /v1/polls/1/close").await?.ok();
-    assert_eq!(http.bearer("write-polls").call("POST /v1/polls/1/close").await?.status, 204);
+    http.bearer("all-0123456789abcdef")
+        .send("POST /v1/polls", r#"{"question":"Secret?"}"#)
+        .await?
+        .ok();
+    http.bearer("all-0123456789abcdef").call("POST /v1/polls/1/close").await?.ok();
+    assert_eq!(
+        http.bearer("write-polls-0123456789abcdef").call("POST /v1/polls/1/close").await?.status,
+        204
+    );
 
-    let mut stream = http.bearer("all").follow("?from=0").await?;
-    fs::write(cluster.path("tokens"), "bob all write\n")?;
+    let mut stream = http.bearer("all-0123456789abcdef").follow("?from=0").await?;
+    fs::write(cluster.path("tokens"), "bob all-0123456789abcdef write\n")?;
     assert_eq!(stream.next().await?, None);
     Ok(())
 }
@@ -65,11 +71,12 @@ pub(super) async fn host_names() -> Result<(), Failed> {
     open.http.with(HOST).call("GET /v1/lines").await?.fails("403 forbidden");
 
     let gateway =
-        ApiGateway::start_with(&cluster, "", &[("INDELIBLE_API_TOKENS", "a one")]).await?;
+        ApiGateway::start_with(&cluster, "", &[("INDELIBLE_API_TOKENS", "a one-0123456789abcdef")])
+            .await?;
     let named = gateway.http.with(HOST);
-    named.bearer("one").append("hello").await?;
+    named.bearer("one-0123456789abcdef").append("hello").await?;
     assert_eq!(named.send("POST /hooks/one", r#"{"text":"hello"}"#).await?.status, 200);
-    let foreign = named.bearer("one").with("Origin: http://other.example");
+    let foreign = named.bearer("one-0123456789abcdef").with("Origin: http://other.example");
     foreign.send("POST /v1/lines", "hello").await?.fails("403 forbidden");
 
     let rebound = named.with("Origin: http://indelible.shop.svc:7081");
@@ -91,9 +98,10 @@ pub(super) async fn own_lines_and_polls() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let open = ApiGateway::start(&cluster, "").await?;
     open.http.key("p").send("POST /v1/polls?name=cron", r#"{"question":"Go?"}"#).await?.ok();
-    fs::write(cluster.path("tokens"), "cron one\nbob two\n")?;
+    fs::write(cluster.path("tokens"), "cron one-0123456789abcdef\nbob two-0123456789abcdef\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
-    let (cron, bob) = (gateway.http.bearer("one"), gateway.http.bearer("two"));
+    let (cron, bob) =
+        (gateway.http.bearer("one-0123456789abcdef"), gateway.http.bearer("two-0123456789abcdef"));
     let slot = cron.key("1").append("a password").await?;
     let id = cron.follow("?from=0").await?.event().await?.id;
     let hide = format!("DELETE /v1/lines/{slot}");

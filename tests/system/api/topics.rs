@@ -165,10 +165,11 @@ pub(super) async fn refusals() -> Result<(), Failed> {
 /// Fails if a token reads, lists, writes or deletes a topic outside its rights.
 pub(super) async fn rights() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    let tokens = "all secret-1\nhook secret-2 write topic:app.*\nboard secret-3 read topic:app.*\n";
+    let tokens = "all secret-1-of-a-bot\nhook secret-2-of-a-bot write topic:app.*\nboard secret-3-of-a-bot read topic:app.*\n";
     fs::write(cluster.path("tokens"), tokens)?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
-    let [all, hook, board] = ["secret-1", "secret-2", "secret-3"].map(|it| gateway.http.bearer(it));
+    let [all, hook, board] = ["secret-1-of-a-bot", "secret-2-of-a-bot", "secret-3-of-a-bot"]
+        .map(|it| gateway.http.bearer(it));
     all.publish("other", "1").await?;
     let slot = hook.publish("app.a", "2").await?;
     let forbidden = [

@@ -33,7 +33,7 @@ def recorded_attempts() -> Iterator[mock.Mock]:
 def calls_skip_a_hung_gateway() -> None:
     """A first attempt that uses up the whole timeout."""
     with hung_gateway() as hung:
-        Client(hung, GATEWAY, secret="secret", timeout=10).append("deploys", 1)
+        Client(hung, GATEWAY, secret="secret-0123456789abcdef", timeout=10).append("deploys", 1)
     assert history("deploys") == [1]
 
 

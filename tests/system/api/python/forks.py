@@ -18,7 +18,7 @@ FORK = multiprocessing.get_context("fork")
 APPLICATION = f"""
 from indelible import Client
 
-client = Client("{GATEWAY}", secret="secret", timeout=60)
+client = Client("{GATEWAY}", secret="secret-0123456789abcdef", timeout=60)
 client.append("preloaded", 0)
 
 def application(request, respond):

@@ -97,7 +97,7 @@ async fn job_latency() -> Result<(Duration, Duration), Failed> {
 async fn run_script(script: &str, program: &str, nodes: u16) -> Result<String, Failed> {
     let cluster = running("all", nodes).await?;
     cluster.expect_warnings(&["broke"]);
-    fs::write(cluster.path("tokens"), "app secret\n")?;
+    fs::write(cluster.path("tokens"), "app secret-0123456789abcdef\n")?;
     let gateway = ApiGateway::start_program(program, &cluster, "--tokens=tokens", &[]).await?;
     let mut python = Installed::in_folder_of(&cluster)?.python("-B");
     python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/api/python").join(script));

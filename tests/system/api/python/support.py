@@ -19,8 +19,8 @@ from indelible import (
 )
 
 GATEWAY, PROGRAM, CLUSTER_FLAG = f"http://{sys.argv[1]}", sys.argv[2], sys.argv[3]
-http = httpx.Client(base_url=GATEWAY, headers={"Authorization": "Bearer secret"}, timeout=60)
-client = Client(GATEWAY, secret="secret\n", timeout=60)
+http = httpx.Client(base_url=GATEWAY, headers={"Authorization": "Bearer secret-0123456789abcdef"}, timeout=60)
+client = Client(GATEWAY, secret="secret-0123456789abcdef\n", timeout=60)
 
 
 class Proxy(BaseHTTPRequestHandler):
@@ -65,7 +65,7 @@ def serving(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
 
 
 def new_client(*urls: str) -> Client:
-    return Client(*urls or [GATEWAY], secret="secret", timeout=60)
+    return Client(*urls or [GATEWAY], secret="secret-0123456789abcdef", timeout=60)
 
 
 @contextmanager

@@ -66,8 +66,8 @@ def bad_jobs() -> None:
 def permissions() -> None:
     """A token in the manual that lacks a permission, or has one that a worker does not need."""
     name, secret, *words = from_manual("locks topic:", "text").split()
-    tokens = {f"without-{word}": [other for other in words if other != word] for word in words}
-    tokens |= {"only-read": [*words, "read"], "only-write": [*words, "write"]}
+    tokens = {f"a-token-without-{word}": [other for other in words if other != word] for word in words}
+    tokens |= {"a-token-that-reads": [*words, "read"], "a-token-that-writes": [*words, "write"]}
     lines = [" ".join([name, key, *allowed]) for key, allowed in (tokens | {secret: words}).items()]
     Path("tokens.new").write_text(Path("tokens").read_text() + "\n".join(lines))
     Path("tokens.new").replace("tokens")
