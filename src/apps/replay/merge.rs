@@ -10,6 +10,7 @@ use std::process::ExitStatus;
 use rustix::process::Signal;
 
 use super::folding::{Folding, ShownSteps};
+use super::hidden::HiddenTexts;
 use super::overview::{Finding, Overview, When};
 use super::recorder::{DOWN, Recorder};
 use super::trace_file::{Event, TraceFile};
@@ -43,6 +44,7 @@ struct Merge {
     overview: Overview,
     /// Whether the traces have the texts of commands, without which no overview explains a slot.
     has_texts: bool,
+    hidden: HiddenTexts,
     recorder: Recorder,
     journal: Journal,
     /// The number of the journal's steps that are recorded.
@@ -63,7 +65,8 @@ struct Process {
     exit_us: Option<u64>,
 }
 
-pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error> {
+pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error> {
+    let (hidden, mut traces) = HiddenTexts::find(traces)?;
     let roles = initial_roles(&traces)?;
     let times = traces.iter().map(|trace| trace.us).chain(journal.steps.first().map(|it| it.us));
     let begin_us = times.min().unwrap_or_default();
@@ -78,6 +81,7 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
         folding: Folding::new(),
         overview,
         has_texts: false,
+        hidden,
         recorder: Recorder::new(&roles),
         journal,
         steps: 0,
@@ -129,7 +133,12 @@ impl Merge {
         let us = trace.us;
         let node = trace.node;
         match trace.next.take() {
-            Some(Event::Line(line, details)) => self.record_line(us, node, &line, details.as_ref()),
+            Some(Event::Line(line, mut details)) => {
+                if let Some(details) = &mut details {
+                    self.hidden.blank(details);
+                }
+                self.record_line(us, node, &line, details.as_ref());
+            }
             Some(Event::Annotation(annotation)) => self.record_annotation(us, node, annotation),
             None => {}
         }

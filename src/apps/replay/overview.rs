@@ -194,7 +194,7 @@ impl Overview {
     }
 
     fn add_proposals(&mut self, when: When, values: &[Value]) {
-        for Value { slot, ballot, text } in values {
+        for Value { slot, ballot, text, .. } in values {
             let Some(ballot) = *ballot else { continue };
             if self.table.rows.back().is_some_and(|row| *slot <= row.last) {
                 continue;

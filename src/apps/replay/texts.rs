@@ -1,7 +1,7 @@
 //! Short texts for the commands of the services, as the cells of a replay show them.
 
 use crate::cluster::{ALL, Service};
-use crate::node::trace::annotation::TextOf;
+use crate::node::trace::annotation::{Description, Moderation, TextOf};
 use crate::services::all::moderation::{Measure, NameChange, Who};
 use crate::services::all::topics;
 use crate::services::chat::Message;
@@ -18,21 +18,40 @@ const BYTES_MAX: usize = 48;
 pub(crate) fn of(spec: &ServiceSpec) -> TextOf {
     match spec.service {
         _ if spec.name == ALL => of_all,
-        Service::Chat => of_chat,
-        Service::Lock => of_lock,
-        Service::Poll => of_poll,
+        Service::Chat => |command| of_chat(command).map(Description::from),
+        Service::Lock => |command| of_lock(command).map(Description::from),
+        Service::Poll => |command| of_poll(command).map(Description::from),
     }
 }
 
-fn of_all(command: &[u8]) -> Option<String> {
+fn of_all(command: &[u8]) -> Option<Description> {
     let command = service_tag::split_deadline(command).1;
-    match command.split_first()? {
-        (&service_tag::CHAT, body) => of_chat(body),
-        (&service_tag::LOCK, body) => of_lock(body),
-        (&service_tag::POLL, body) => of_poll(body),
-        (&service_tag::TOPIC, _) => topics::Command::decode(command).map(of_topic),
-        _ => all::Command::decode(command).map(of_room),
-    }
+    Some(match command.split_first()? {
+        (&service_tag::CHAT, body) => {
+            Description { text: of_chat(body)?, moderation: Some(Moderation::Message) }
+        }
+        (&service_tag::LOCK, body) => of_lock(body)?.into(),
+        (&service_tag::POLL, body) => of_poll(body)?.into(),
+        (&service_tag::TOPIC, _) => of_topic(topics::Command::decode(command)?).into(),
+        _ => {
+            let command = all::Command::decode(command)?;
+            Description { moderation: moderation(&command), text: of_room(command) }
+        }
+    })
+}
+
+fn moderation(command: &all::Command) -> Option<Moderation> {
+    use all::Command;
+    Some(match command {
+        Command::Say { .. } => Moderation::Message,
+        Command::Open { .. } => Moderation::Poll,
+        Command::Hide { line, .. } => Moderation::HidesMessage(*line),
+        Command::Moderate { measure: Measure::HidePoll(_), .. } => Moderation::HidesPoll,
+        Command::Moderate { measure: Measure::People { hides: true, .. }, .. } => {
+            Moderation::HidesPerson
+        }
+        _ => return None,
+    })
 }
 
 fn of_chat(command: &[u8]) -> Option<String> {
@@ -148,7 +167,9 @@ mod tests {
     /// Fails if a command is decoded as that of another service, or if a cut splits a character.
     #[test]
     fn each_service_names_its_commands() {
-        let text = |service, command: &[u8]| of(table::named(service).expect(service))(command);
+        let text = |service, command: &[u8]| {
+            of(table::named(service).expect(service))(command).map(|it| it.text)
+        };
         let said =
             Message { sender: "ann".into(), text: format!("a{}", "\u{fc}".repeat(99)).into() };
         let cut = format!("ann: a{}\u{2026}", "\u{fc}".repeat(23));

@@ -1,6 +1,7 @@
 //! Reads the trace of one node: its events, each with its time and its annotated details.
 
 use std::fs::File;
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(crate) enum Event {
 pub(super) struct TraceFile {
     path: PathBuf,
     lines: Reader<File>,
+    /// A second handle, which shares its position with that of `lines`.
+    file: File,
     pub(super) node: NodeId,
     pub(super) members: u16,
     /// The time of the next event; at the end, that of the last line.
@@ -45,8 +48,10 @@ pub(super) struct TraceFile {
 impl TraceFile {
     /// Reads up to the first start of the node. Returns `None` if there is none.
     pub(super) fn new(path: &Path, file: File) -> Result<Option<TraceFile>, Error> {
+        let failed = |error| Error::Io { path: path.to_owned(), error };
         let mut trace = TraceFile {
             path: path.to_owned(),
+            file: file.try_clone().map_err(failed)?,
             lines: Reader::new(file, LINE_BYTES_MAX),
             node: NodeId(u16::MAX),
             members: 0,
@@ -57,6 +62,12 @@ impl TraceFile {
         };
         trace.advance()?;
         Ok(trace.next.is_some().then_some(trace))
+    }
+
+    /// Reads the file again from its beginning.
+    pub(super) fn rewind(mut self) -> Result<Option<TraceFile>, Error> {
+        self.file.rewind().map_err(|error| Error::Io { path: self.path.clone(), error })?;
+        TraceFile::new(&self.path, self.file)
     }
 
     /// Reads the next event and its time. Skips lines before the first start, whose node is

@@ -1,7 +1,8 @@
 //! `indelible replay`: generates a web page that animates the protocol.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
@@ -24,6 +25,9 @@ const MARK: &str = r#"<meta name="generator" content="Indelible replay">"#;
 
 /// The size of the beginning of a page, which holds the [`MARK`].
 const HEAD_BYTES: u64 = 256;
+
+/// The mode of the page of a real run, which holds what users wrote.
+const PRIVATE: u32 = 0o600;
 
 /// The number of bytes that the page of a failed case shows of a line of output.
 const OUTPUT_BYTES_MAX: usize = 200;
@@ -106,8 +110,22 @@ impl RunPage {
 
     pub(crate) fn write(&self, title: &str, journal: Journal) -> Result<(), Failure> {
         let lines = traces::lines_of_run(title, journal).map_err(of_traces)?;
-        fs::write(&self.0, web::page(TITLE, &lines)).map_err(|error| Failure::file(&self.0, &error))
+        write_private(&self.0, &web::page(TITLE, &lines))
+            .map_err(|error| Failure::file(&self.0, &error))
     }
+}
+
+/// Writes a page that only its owner can read, also if it replaces a page that others could read.
+fn write_private(path: &Path, page: &str) -> io::Result<()> {
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(PRIVATE).open(path)?;
+    // Some file systems have no permissions, and the run cannot be repeated for its page.
+    if file.metadata()?.is_file()
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        tracing::warn!("cannot restrict {} to its owner: {error}", path.display());
+    }
+    file.write_all(page.as_bytes())
 }
 
 /// Adds to the page of a failed case its name, and the first line in which its output differs.
@@ -205,7 +223,9 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let page = web::page(TITLE, &lines);
     if let Some(file) = &args.to {
         volume::warn_if_outside(file);
-        return fs::write(file, page).map_err(|error| Failure::file(file, &error));
+        let written =
+            if args.trace.is_empty() { fs::write(file, page) } else { write_private(file, &page) };
+        return written.map_err(|error| Failure::file(file, &error));
     }
     let written = out.write_all(page.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Failure::system(&error))
@@ -254,5 +274,18 @@ mod tests {
         };
         assert!(!is_accepted("<!doctype html>\n<title>My thesis</title>\n"));
         assert!(is_accepted(&web::page(TITLE, "")));
+    }
+
+    /// Fails if other users can read a new page, or one that replaces a readable page.
+    #[test]
+    fn the_page_of_a_run_is_private() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("run.html");
+        for page in ["the first page", "second"] {
+            write_private(&path, page).expect("written");
+            assert_eq!(fs::read_to_string(&path).expect("read"), page);
+            assert_eq!(path.metadata().expect("a file").permissions().mode() & 0o777, 0o600);
+            fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("changed");
+        }
     }
 }

@@ -13,8 +13,31 @@ use crate::paxos::{
 use crate::stand_in;
 use crate::wire::codec;
 
-/// A function that returns a short text for the body of a request, if the body is known to it.
-pub(crate) type TextOf = fn(&[u8]) -> Option<String>;
+/// A function that describes the body of a request, if the body is known to it.
+pub(crate) type TextOf = fn(&[u8]) -> Option<Description>;
+
+/// What a replay knows about a command.
+pub(crate) struct Description {
+    pub(crate) text: String,
+    pub(crate) moderation: Option<Moderation>,
+}
+
+impl From<String> for Description {
+    fn from(text: String) -> Description {
+        Description { text, moderation: None }
+    }
+}
+
+/// Marks a command whose text can be hidden, or that hides earlier texts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Moderation {
+    Message,
+    Poll,
+    HidesMessage(Slot),
+    HidesPoll,
+    HidesPerson,
+}
 
 /// The text of a no-op.
 pub(crate) const NOOP: &str = "no-op";
@@ -130,6 +153,8 @@ pub(crate) struct Value {
     /// The ballot of the proposal or vote; `None` for a command that is learned by catch-up.
     pub(crate) ballot: Option<Ballot>,
     pub(crate) text: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) moderation: Option<Moderation>,
 }
 
 impl Details {
@@ -155,8 +180,10 @@ impl Details {
 
 /// Returns the commands of an event, if its kind has any.
 fn values(observed: Observed<'_>, text_of: TextOf) -> Option<Vec<Value>> {
-    let value =
-        |slot, ballot, command: &Command| Value { slot, ballot, text: text(command, text_of) };
+    let value = |slot, ballot, command: &Command| {
+        let Description { text, moderation } = describe(command, text_of);
+        Value { slot, ballot, text, moderation }
+    };
     let consecutive = |first: Slot, ballot, commands: &[Command]| {
         let slots = (first.0..).map(Slot).zip(commands);
         last(slots.collect(), |(slot, command)| value(slot, ballot, command))
@@ -200,13 +227,14 @@ fn last<T>(items: Vec<T>, convert: impl Fn(T) -> Value) -> Vec<Value> {
     items.into_iter().skip(skipped).map(convert).collect()
 }
 
-fn text(command: &Command, text_of: TextOf) -> String {
-    match command {
+fn describe(command: &Command, text_of: TextOf) -> Description {
+    let text = match command {
         Command::Request(request) | Command::RequestAfter(_, request) => {
             if stand_in::matches(&request.body) {
-                return "a request, refused for lack of room".to_owned();
+                return "a request, refused for lack of room".to_owned().into();
             }
-            text_of(&request.body).unwrap_or_else(|| "a request to the service".to_owned())
+            let unknown = || "a request to the service".to_owned().into();
+            return text_of(&request.body).unwrap_or_else(unknown);
         }
         Command::Noop => NOOP.to_owned(),
         Command::End(_) => "a client leaves".to_owned(),
@@ -218,7 +246,8 @@ fn text(command: &Command, text_of: TextOf) -> String {
         Command::Members(members) => format!("the members are now {members}"),
         Command::Activate(version) => format!("version {version} of the service begins"),
         Command::Retain(order) => order.to_string(),
-    }
+    };
+    text.into()
 }
 
 impl Annotation {

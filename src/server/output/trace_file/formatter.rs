@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn texts_are_written_only_on_request() {
         let record = Record::Learned { first: Slot(3), commands: vec![testing::command(1)] };
-        let secret: TextOf = |_| Some("secret".to_owned());
+        let secret: TextOf = |_| Some("secret".to_owned().into());
         for text_of in [None, Some(secret)] {
             let mut text = Vec::new();
             Formatter::new(text_of).write(Observed::Recorded(&record), &mut text);

@@ -13,6 +13,7 @@ fn details(ballot: Ballot, values: &[(u64, &str)]) -> Details {
         slot: Slot(*slot),
         ballot: Some(ballot),
         text: (*text).to_owned(),
+        moderation: None,
     };
     Details { values: Some(values.iter().map(value).collect()), ..Details::default() }
 }
