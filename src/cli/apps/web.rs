@@ -47,7 +47,7 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 /// at a majority of the addresses. It stays with that cluster, so restart the gateway if the
 /// cluster is restored or recreated.
 ///
-/// Without --join-code or --user-header, anyone who can reach the web UI can use it. The web UI
+/// To listen beyond loopback, the web UI needs a join code, --user-header or --open. The web UI
 /// does not support TLS, so put a reverse proxy in front of it on an untrusted network. Press
 /// Ctrl-C to stop the gateway.
 #[derive(clap::Args)]

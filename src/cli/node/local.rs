@@ -3,6 +3,7 @@
 pub(crate) mod commit;
 mod exit_reason;
 mod gateway;
+mod join_code;
 mod pin;
 mod recording;
 mod revival;
@@ -50,9 +51,10 @@ use crate::tools::local::process::{Output, Process};
 /// keeps running even if all members have exited, so that its clients can continue after you
 /// restart the members. Otherwise it exits with status 69 when no member is left.
 ///
-/// With --web, `local` also serves the web UI, as `indelible web` does. The flags for the web UI
-/// and the API are not saved, so pass them on every run. The same applies to --commit and the fault
-/// injection flags, which are passed to every member.
+/// With --web, `local` also serves the web UI, as `indelible web` does. It remembers
+/// --join-code-file. The other flags for the web UI and the API are not saved, so pass them on
+/// every run. The same applies to --commit and the fault injection flags, which are passed to every
+/// member.
 ///
 /// With --service poll --witness, the cluster has a primary, a backup and a witness, and the
 /// primary restarts a replica that has failed.
@@ -154,11 +156,12 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         // Bind all ports before creating the folder, so that a port conflict leaves no files.
         // The members' ports stay bound until the gateway has opened its own ports.
         let ports = reserve_ports(args, &cluster, is_new)?;
-        let gateway = args.gateway.open(&cluster)?;
+        let mut gateway = args.gateway.open(&cluster, &args.dir)?;
         drop(ports);
         if is_new {
             create(args, &cluster, &file)?;
         }
+        args.gateway.settle_join_code(&mut gateway, &args.dir)?;
         client::pin_members(&cluster, Some(&file));
         SuggestedFlags { file: Some(&file), ..SuggestedFlags::default() }.install(&cluster);
         let interrupted = gateway.interrupted()?;
@@ -301,7 +304,7 @@ fn instructions(args: &LocalArgs, cluster: &Cluster, file: &Path, gateway: &Gate
     let client = client.replacen("indelible", program, 1);
     let mut lines = vec![format!("In another terminal, run: {client}")];
     lines.extend(gateway.lines());
-    // Gateway flags (such as the join code) and node flags are not saved: users must repeat them.
+    // Gateway flags (such as the tokens) and node flags are not saved: users must repeat them.
     let has_flags = args.restart_delay.is_some() || args.shared_flags().next().is_some();
     let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),

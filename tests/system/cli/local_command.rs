@@ -7,6 +7,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
@@ -14,8 +15,9 @@ use indelible::internals::tools::local::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::support::need::Need;
 use crate::support::processes::Process;
-use crate::support::{Child, PROGRAM, Run, command, data, http, indelible, test, until};
+use crate::support::{Child, PROGRAM, Run, command, data, http, indelible, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -26,6 +28,12 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("cli::local_command::a_gateway_keeps_local_running_without_members", gateway_stays),
         test("cli::local_command::clients_reject_another_cluster_on_the_same_port", same_port),
         test("cli::local_command::sighup_reloads_the_secrets", hangup),
+        test("cli::local_command::a_replay_omits_hidden_messages", hidden_in_replay),
+        test_if(
+            "cli::local_command::a_restart_cannot_open_a_closed_room",
+            &[Need::Network],
+            join_code,
+        ),
     ]
 }
 
@@ -40,7 +48,11 @@ pub(super) fn start_with(
     folder: &Path,
     line: &str,
 ) -> Result<(Child, Vec<String>, Printed), Failed> {
-    let mut local = typed(folder, line)?.stdout(Stdio::piped()).start()?;
+    start_command(typed(folder, line)?)
+}
+
+fn start_command(mut command: Command) -> Result<(Child, Vec<String>, Printed), Failed> {
+    let mut local = command.stdout(Stdio::piped()).start()?;
     let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
     let mut printed: Vec<String> = Vec::new();
     while !printed.last().is_some_and(|line| line.starts_with("Ctrl-C")) {
@@ -241,6 +253,71 @@ fn get(printed: &[String], line: &str, path: &str, token: &str) -> Result<http::
     let line = printed.iter().find(|it| it.starts_with(line)).ok_or("no such line")?;
     let address = line.split('/').nth(2).ok_or("a link")?;
     http::Http::new(address).bearer(token).fetch(&format!("GET {path}"), "")
+}
+
+/// Fails if the replay shows a hidden message, or lacks a message that was not hidden.
+async fn hidden_in_replay() -> Result<(), Failed> {
+    const SECRET: &str = "0123456789abcdef";
+    let (folder, ports) = (data()?, Ports::reserve(2)?);
+    let (folder, port, api) = (folder.path(), ports.port(0), ports.port(1));
+    fs::write(folder.join("tokens"), format!("bot {SECRET}\n"))?;
+    let line = format!(
+        "indelible local team --members 1 --port {port} --service all --api 127.0.0.1:{api} \
+         --tokens tokens --replay run.html"
+    );
+    let (local, _, _lines) = start_with(folder, &line)?;
+    http::wait_for(api, "/readyz", 200).await?;
+    let api = http::Http::new(format!("127.0.0.1:{api}")).bearer(SECRET);
+    api.fetch("POST /v1/lines", "greetings")?;
+    let posted: serde_json::Value =
+        serde_json::from_str(&api.fetch("POST /v1/lines", "hunter2")?.body)?;
+    api.fetch(&format!("DELETE /v1/lines/{}", posted["slot"]), "")?.expect(204)?;
+    local.stop(Signal::INT).await?;
+    let page = fs::read_to_string(folder.join("run.html"))?;
+    assert_eq!(
+        ["bot: greetings", "(hidden)", "hunter2"].map(|it| page.contains(it)),
+        [true, true, false]
+    );
+    Ok(())
+}
+
+/// Runs `local` in an empty network namespace. Fails if a room beyond loopback has no join code or
+/// a new one on each start, if a code file is forgotten, or if a loopback room gets a code.
+async fn join_code() -> Result<(), Failed> {
+    let folder = data()?;
+    let folder = folder.path();
+    let isolated = |flags: &str| {
+        let line = format!("local team --members 1 --service all --web {flags}");
+        let script = format!("ip link set lo up && exec \"$0\" {line}");
+        let mut local = command("unshare", "--net sh -c");
+        local.args([&script, *PROGRAM]).current_dir(folder);
+        local
+    };
+    let code_line = async |flags: &str| {
+        let (local, printed, _lines) = start_command(isolated(flags))?;
+        local.stop(Signal::INT).await?;
+        Ok::<_, Failed>(printed.into_iter().find(|line| line.contains("join code")))
+    };
+    assert_eq!(code_line("127.0.0.1:7080").await?, None);
+    let line = code_line("0.0.0.0:7080").await?.ok_or("no code")?;
+    let saved = folder.join("team/join-code.txt");
+    let link = format!("http://127.0.0.1:7080/#code={}", fs::read_to_string(&saved)?.trim());
+    assert!(line.ends_with(&link), "{line}");
+    assert_eq!(saved.metadata()?.permissions().mode() & 0o777, 0o600);
+    assert_eq!(code_line("0.0.0.0:7080").await?, Some(line));
+    assert_eq!(code_line("0.0.0.0:7080 --open").await?, None);
+
+    fs::write(folder.join("code"), "swordfish")?;
+    assert_eq!(code_line("0.0.0.0:7080 --join-code-file code").await?, None);
+    for address in ["0.0.0.0:7080", "127.0.0.1:7080"] {
+        let line = code_line(address).await?.ok_or("no code")?;
+        assert!(line.contains("still requires") && line.ends_with("/code"), "{line}");
+    }
+    isolated("0.0.0.0:7080 --api").run()?.fails(64, "--tokens")?;
+    // This error shows that the room uses the remembered code.
+    isolated("0.0.0.0:7080 --moderator-secret swordfish").run()?.fails(64, "same as the join")?;
+    fs::remove_file(folder.join("code"))?;
+    isolated("0.0.0.0:7080").run()?.fails(78, "of an earlier run").map(drop)
 }
 
 /// Fails if SIGHUP ends a `local` that serves the page, or if it ignores a new secret.

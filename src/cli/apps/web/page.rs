@@ -1,7 +1,7 @@
 //! The flags and the listening socket of the chat page, shared by `web` and `local`.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use axum::http::HeaderName;
 use axum::http::uri::Authority;
@@ -40,11 +40,15 @@ pub(crate) struct PageArgs {
     /// --join-code-file
     #[arg(long, env = "INDELIBLE_JOIN_CODE", hide_env_values = true, value_name = "CODE")]
     #[arg(allow_hyphen_values = true, help_heading = HEADING)]
-    join_code: Option<String>,
+    pub(crate) join_code: Option<String>,
     /// File containing the join code. It is reloaded when it changes, and on SIGHUP
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
-    join_code_file: Option<PathBuf>,
+    pub(crate) join_code_file: Option<PathBuf>,
+    /// Serve the web UI to other machines even without a join code or a login. Anyone who can reach
+    /// it can then read and post messages
+    #[arg(long, env = "INDELIBLE_WEB_OPEN", help_heading = HEADING)]
+    pub(crate) open: bool,
     /// Secret that grants moderator access. Moderators can hide messages, close polls, and block or
     /// release user names. Requires a cluster that runs all services
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
@@ -100,8 +104,21 @@ pub(crate) struct WebPage {
 }
 
 impl WebPage {
-    /// Reads the secrets, and binds `listen`, the value of `flag`. Must run inside a tokio runtime.
+    /// Like [`WebPage::bind`], but refuses to admit other machines unless the flags allow that.
     pub(crate) fn prepare(args: &PageArgs, listen: &str, flag: &str) -> Result<WebPage, Failure> {
+        let page = WebPage::bind(args, listen, flag)?;
+        if page.is_beyond_loopback() && !args.has_entry_rules() && !args.open {
+            return Err(usage(format!(
+                "{flag} {listen} would let anyone who can reach it read and post in the chat room; \
+                 pass --join-code-file FILE, or --user-header behind an authenticating proxy, or \
+                 --open to admit everyone"
+            )));
+        }
+        Ok(page)
+    }
+
+    /// Reads the secrets, and binds `listen`, the value of `flag`. Must run inside a tokio runtime.
+    pub(crate) fn bind(args: &PageArgs, listen: &str, flag: &str) -> Result<WebPage, Failure> {
         let secrets = args.secrets()?;
         let listener = listener::listen(listen).map_err(|error| match error {
             listener::Error::Taken(address) => {
@@ -115,12 +132,6 @@ impl WebPage {
             }
         })?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
-        if !address.ip().to_canonical().is_loopback() && !args.has_entry_rules() {
-            tracing::warn!(
-                "anyone who can reach {address} can read and post in the chat room. Set \
-                 --join-code, or use --user-header behind an authenticating proxy"
-            );
-        }
         let rules = Rules {
             secrets: secrets.hashes.clone(),
             user_header: args.user_header.clone(),
@@ -128,6 +139,18 @@ impl WebPage {
         };
         let settings = Settings { hosts: args.host.clone(), others: args.others.clone(), rules };
         Ok(WebPage { listener, address, settings, secrets })
+    }
+
+    pub(crate) fn is_beyond_loopback(&self) -> bool {
+        !self.address.ip().to_canonical().is_loopback()
+    }
+
+    /// Requires the join code in this file. Returns a link to the page that includes the code.
+    pub(crate) fn require_code(&mut self, file: &Path) -> Result<String, Failure> {
+        let code = self.secrets.set_join_code(SecretSource::join_code(None, Some(file))?)?;
+        // Whitespace in a code is ignored, and would end the link in a terminal.
+        let code: String = code.split_whitespace().collect();
+        Ok(format!("{}/#code={code}", http::url(self.address)))
     }
 
     /// Returns the startup message with the page's URL.

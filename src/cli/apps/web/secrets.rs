@@ -79,6 +79,14 @@ impl SecretSources {
         Ok(SecretSources { sources: [code, moderator], hashes: watch::Sender::new(hashes) })
     }
 
+    /// Replaces the source of the join code, and returns the code.
+    pub(super) fn set_join_code(&mut self, source: SecretSource) -> Result<String, Failure> {
+        let code = source.text.clone().unwrap_or_default();
+        self.replace(0, code.clone()).map_err(|why| Failure::new(Status::Usage, why))?;
+        self.sources[0] = source;
+        Ok(code)
+    }
+
     /// Reloads the files for ever. After an error, the former secret stays.
     pub(super) async fn follow(mut self, monitor: &GatewayMonitor) {
         for source in self.sources.iter().filter(|source| source.file.is_some()) {

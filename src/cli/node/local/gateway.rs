@@ -1,11 +1,13 @@
 //! The web page and the HTTP API of `indelible local`, which it serves from its own process.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
+use super::join_code;
 use crate::apps::web::room::Clusters;
 use crate::cli::apps::api::{Api, ApiArgs};
 use crate::cli::apps::web::{self, DEFAULT_LISTEN, PageArgs, WebPage};
@@ -20,7 +22,8 @@ use crate::text::invocation::CLUSTER_FLAGS;
 #[derive(clap::Args)]
 pub(super) struct GatewayArgs {
     /// Serve the web UI at this address, 127.0.0.1:7080 by default. Use 0.0.0.0:7080 to allow
-    /// access from other machines
+    /// access from other machines. Without a join code, a login or --open, `local` then generates
+    /// a join code
     #[arg(long, env = "INDELIBLE_WEB", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = DEFAULT_LISTEN)]
     web: Option<String>,
@@ -35,14 +38,61 @@ pub(super) struct Gateway {
     page: Option<(WebPage, Clusters)>,
     api: Option<Api>,
     hosts: Vec<String>,
+    /// The code file of an earlier run, if it applies to this run.
+    remembered_code: Option<PathBuf>,
+    /// The startup message about a join code that does not come from a flag.
+    code_line: Option<String>,
 }
 
 impl GatewayArgs {
     /// Checks the flags for this cluster, and opens the ports. Must run inside a tokio runtime.
-    pub(super) fn open(&self, cluster: &Cluster) -> Result<Gateway, Failure> {
+    pub(super) fn open(&self, cluster: &Cluster, dir: &Path) -> Result<Gateway, Failure> {
         let page = self.open_page(cluster)?;
-        let api = self.api.open(self.page.has_entry_rules())?;
-        Ok(Gateway { page, api, hosts: self.page.host.clone() })
+        // This includes loopback, where a proxy may serve the page to other machines.
+        let remembered_code = match page.is_some() && self.lacks_entry_flags() {
+            true => join_code::remembered(dir)?,
+            false => None,
+        };
+        let api = self.api.open(self.page.has_entry_rules() || remembered_code.is_some())?;
+        Ok(Gateway { page, api, hosts: self.page.host.clone(), remembered_code, code_line: None })
+    }
+
+    /// Saves the join code of this run in `dir`, or applies the saved one. `dir` must exist.
+    pub(super) fn settle_join_code(
+        &self,
+        gateway: &mut Gateway,
+        dir: &Path,
+    ) -> Result<(), Failure> {
+        let Some((page, _)) = &mut gateway.page else { return Ok(()) };
+        if let Some(file) = self.page.join_code_file.as_deref().filter(|file| file.is_file()) {
+            join_code::remember(dir, file)?;
+        } else if self.page.join_code.is_some() || self.page.join_code_file.is_some() {
+            // A later run cannot read this code again, because it comes from a flag or a pipe.
+            join_code::forget(dir)?;
+        } else if let Some(file) = &gateway.remembered_code {
+            if !file.exists() {
+                let line = format!(
+                    "the join code file of an earlier run, {}, is missing; pass --join-code-file \
+                     FILE, or --open to admit everyone",
+                    file.display()
+                );
+                return Err(Failure::new(Status::Config, line));
+            }
+            page.require_code(file)?;
+            gateway.code_line =
+                Some(format!("The room still requires the join code in {}", file.display()));
+        } else if page.is_beyond_loopback() && self.lacks_entry_flags() {
+            let file = join_code::generated(dir)?;
+            let link = page.require_code(&file)?;
+            gateway.code_line =
+                Some(format!("The join code is saved in {}. To join, open {link}", file.display()));
+        }
+        Ok(())
+    }
+
+    /// Whether the flags leave open who may enter the room.
+    fn lacks_entry_flags(&self) -> bool {
+        !self.page.has_entry_rules() && !self.page.open
     }
 
     fn open_page(&self, cluster: &Cluster) -> Result<Option<(WebPage, Clusters)>, Failure> {
@@ -63,7 +113,7 @@ impl GatewayArgs {
             Failure::new(Status::Usage, line)
         })?;
         self.page.check_service(cluster.runs_all())?;
-        Ok(Some((WebPage::prepare(&self.page, address, "--web")?, clusters)))
+        Ok(Some((WebPage::bind(&self.page, address, "--web")?, clusters)))
     }
 }
 
@@ -103,7 +153,8 @@ impl Gateway {
 
     /// Returns the startup messages with the URLs of the API and the page.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
-        self.api.iter().map(Api::line).chain(self.page.iter().map(|(page, _)| page.line()))
+        let page = self.page.iter().map(|(page, _)| page.line());
+        self.api.iter().map(Api::line).chain(page).chain(self.code_line.clone())
     }
 
     /// Serves the cluster until `ending` is cancelled.

@@ -2,7 +2,7 @@
 //! clusters of single services. `room` tests the features of `all` clusters.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::Read;
 use std::process::Stdio;
 
 use futures_util::SinkExt;
@@ -33,7 +33,11 @@ pub(crate) fn tests() -> Vec<Trial> {
     let own = [
         Trial::test("web::gateway::wrong_flags_are_named_and_secrets_are_not", flags),
         test("web::gateway::nothing_is_sent_without_the_join_code", join_code),
-        test_if("web::gateway::an_open_room_is_announced", &[Need::Network], open_room),
+        test_if(
+            "web::gateway::a_room_beyond_loopback_needs_a_code_a_login_or_open",
+            &[Need::Network],
+            open_room,
+        ),
         test("web::gateway::a_proxy_works_or_is_explained", proxy),
         test("web::gateway::each_kind_of_message_has_a_limit", limits),
         test("web::gateway::an_idle_tab_stays_connected", idle_tab),
@@ -172,20 +176,21 @@ async fn join_code() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Starts gateways on all addresses of an empty network namespace. Fails if one without a join code
-/// does not warn, or if one with a code does.
+/// Starts gateways on all addresses of an empty network namespace. Fails if one starts without a
+/// join code, a login or `--open`, or if one of these is not enough.
 async fn open_room() -> Result<(), Failed> {
     let cluster = TestCluster::formatted(1)?;
-    for (flags, warns) in [("", true), ("--join-code blue-tiger-42", false)] {
+    let isolated = |flags: &str| {
         let web = indelible(&format!("web --listen 0.0.0.0:7080 {flags} -f"));
         let mut isolated = command("unshare", "--net");
         isolated.arg(web.get_program()).args(web.get_args()).arg(cluster.cluster_file());
-        let mut web = isolated.stdout(Stdio::piped()).stderr(Stdio::piped()).start()?;
+        isolated
+    };
+    isolated("").run()?.fails(exit::USAGE, "--open")?;
+    for flags in ["--open", "--join-code blue-tiger-42", "--user-header X --trusted-proxy ::1"] {
+        let mut web = isolated(flags).stdout(Stdio::piped()).stderr(Stdio::null()).start()?;
         web.stdout.as_mut().ok_or("a pipe")?.read_exact(&mut [0])?;
-        let log = web.stderr.take().ok_or("a pipe")?;
         web.stop(Signal::INT).await?;
-        let log = io::read_to_string(log)?;
-        assert_eq!(log.contains("anyone who can reach 0.0.0.0:7080"), warns, "{log}");
     }
     Ok(())
 }
