@@ -49,7 +49,8 @@ pub enum Ask {
         /// The token of the grant, which makes a late duplicate of this command harmless. `None`
         /// releases any grant, for a session that never learned its token.
         token: Option<Slot>,
-        /// The session that holds the lock; `None` means the session that sends the command.
+        /// The session that holds the lock; `None` means the session that sends the command. With
+        /// TLS, it must be a session of the same certificate name.
         session: Option<ClientId>,
     },
     /// Withdraws the session's waiting request.

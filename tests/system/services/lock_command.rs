@@ -204,8 +204,9 @@ async fn refusals() -> Result<(), Failed> {
     let token = object["holder"]["token"].as_u64().ok_or("a token")?;
     expect(&file, &["check", "a", &token.to_string()], 0, "current", "")?;
     expect(&file, &["check", "a", &(token + 1).to_string()], NOT_OWNER, "", "not owner")?;
-    let stranger = "0".repeat(32);
-    let words = ["unlock", "a", &token.to_string(), "--session", &stranger];
+    // A different session of the same certificate, whose hashed name is the first half of the ID.
+    let stranger = "a92c36e66a25ee990000000000000000";
+    let words = ["unlock", "a", &token.to_string(), "--session", stranger];
     expect(&file, &words, NOT_OWNER, "", "; it is held by ann")?;
     assert!(holder.end()?.status.success());
     expect(&file, &["lock", "-n", "a", "--", "true"], 0, "", "")?;

@@ -21,9 +21,11 @@ use super::messages::{Ask, Broken, Edge, Hold, Line, Mode, Refusal, Said, Servic
 use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
 use super::version::Version;
 use crate::cluster::Service;
+use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
 use crate::wire::codec;
+use crate::wire::reason::Reason;
 
 /// The state of the lock service: the held locks and the waiting requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,10 +60,15 @@ impl StateMachine for Locks {
         super::names::admit(command, &self.table)
     }
 
-    /// Allows only operators to break locks.
+    /// Allows only admins to break locks, and nobody to unlock those of a different certificate.
     fn guard(&self) -> Guard {
         |caller, command| match Ask::decode(command) {
             Some(Ask::Break { .. }) => caller.must_be_admin_to("break a lock"),
+            // The rule includes admins, because only a break leaves a record.
+            Some(Ask::Unlock { session: Some(holder), .. }) if !tls::owns(caller.name, holder) => {
+                let what = "release a lock of a different certificate, and only with `lock break`";
+                Err(Reason::NotAdmin.format(&[&what]))
+            }
             _ => Ok(()),
         }
     }
