@@ -3,6 +3,7 @@
 //! ```toml
 //! [tls]
 //! admins = ["ops"]            # optional: may also take locks away, and use any name
+//! readers = ["app"]           # optional: may also read keys and topics
 //! denied = ["bob"]            # optional: is refused in spite of a certificate
 //!
 //! [[node]]
@@ -28,6 +29,8 @@ use crate::paxos::NodeId;
 pub struct Access {
     /// The clients with the rights of an operator.
     pub admins: BTreeSet<String>,
+    /// The clients that may read keys and topics without being admins.
+    pub readers: BTreeSet<String>,
     /// The clients that are refused.
     pub denied: BTreeSet<String>,
     /// The name in the certificate of each member of the cluster file.
@@ -43,12 +46,20 @@ pub(super) struct Permissions {
     #[serde(default)]
     admins: BTreeSet<String>,
     #[serde(default)]
+    readers: BTreeSet<String>,
+    #[serde(default)]
     denied: BTreeSet<String>,
 }
 
 impl Permissions {
     pub(super) fn check(&self) -> Result<(), String> {
-        match self.admins.iter().chain(&self.denied).find(|name| !is_name(name)) {
+        match self
+            .admins
+            .iter()
+            .chain(&self.readers)
+            .chain(&self.denied)
+            .find(|name| !is_name(name))
+        {
             Some(name) => Err(format!("[tls]: {name:?} {INVALID_NAME}")),
             None => Ok(()),
         }
@@ -101,7 +112,7 @@ impl Access {
         if let Some((NodeId(twice), _)) = access.members.iter().find(|(_, it)| !names.insert(*it)) {
             return Err(format!("node {twice}: another node has the same tls_name"));
         }
-        Ok(Access { admins: tls.admins, denied: tls.denied, ..access })
+        Ok(Access { admins: tls.admins, readers: tls.readers, denied: tls.denied, ..access })
     }
 
     /// Returns the name in the certificate of a node. A node that the file does not list may have
@@ -186,6 +197,7 @@ mod tests {
         assert!(
             read("[tls]\nadmins = [\"Ann\"]\n").contains("\"Ann\" is not a valid certificate name")
         );
+        assert!(read("[tls]\nreaders = [\"App\"]\n").contains("\"App\" is not a valid"));
         assert!(read("[tls]\ndenied = [\"*.a\"]\n").contains("\"*.a\" is not a valid"));
         assert!(read("[tls]\nadmin = [\"ann\"]\n").contains("unknown field `admin`"));
         assert!(read("tls_name = \"db1.example.com\"\n").contains("the same tls_name"));

@@ -40,6 +40,10 @@ pub(crate) const ROOM: u8 = b'r';
 /// The tag of topics.
 pub(crate) const TOPIC: u8 = b't';
 
+/// What a subscriber that may not read topics gets in place of the first such entry of a page. It
+/// decodes as nothing, and tells a watch of keys that it misses changes.
+pub(crate) const TOPICS_DENIED: &[u8] = &[TOPIC, b'?'];
+
 /// The tag of a command with a deadline.
 pub(crate) const DEADLINE: u8 = b'd';
 

@@ -76,6 +76,12 @@ impl Principal {
         self.as_caller(|caller| caller.must_be_admin_to(what))
     }
 
+    /// Whether this client may read keys and topics.
+    pub(super) fn is_reader(&self) -> bool {
+        let name = &self.name;
+        self.tls.with_access(|access| access.admins.contains(name) || access.readers.contains(name))
+    }
+
     /// Checks that this client may change the members. A node may join by itself.
     pub(crate) fn may_change(&self, change: &Change) -> Result<(), String> {
         let own = match change {

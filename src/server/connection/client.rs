@@ -16,6 +16,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use super::authentication::Principal;
 use super::download::Download;
 use super::multiplexed::MultiplexedSessions;
+use super::read_rights::ReadRights;
 use super::reply_queue::ReplyQueue;
 use super::requests::RequestHandler;
 use super::subscription::Subscription;
@@ -63,11 +64,13 @@ pub(crate) async fn serve(
     let replies = ReplyQueue::new(writing, shared.dropper());
     let (subscribe, subscribed) = mpsc::channel(4);
     let jobs = shared.jobs.clone();
+    let rights = ReadRights { principal: principal.clone(), has_topics: shared.has_topics };
+    let pages = Arc::clone(&shared.pages);
     let updates = UpdateSender {
         shared: shared.clone(),
         replies: replies.clone(),
         subscribed,
-        subscription: Subscription::new(jobs.clone(), Arc::clone(&shared.pages), replies.clone()),
+        subscription: Subscription::new(jobs.clone(), pages, replies.clone(), rights.clone()),
         leader,
         configuration: 0,
         first_slot: Slot(0),
@@ -84,6 +87,7 @@ pub(crate) async fn serve(
     let handler = RequestHandler {
         client,
         principal,
+        rights,
         shared,
         replies: replies.clone(),
         subscribe,

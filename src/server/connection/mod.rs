@@ -5,6 +5,7 @@
 //! each of its messages within the `budgets`, and `registry` lists all clients. Replies go through
 //! a `reply_queue`; the `bulk_sender` writes large batches.
 //! `subscription` streams the archive to one client, and `shared_pages` caches pages for all.
+//! `read_rights` decides who may read keys and topics.
 //! `download` serves a snapshot or a long entry in parts. `multiplexed` tracks the other sessions
 //! that a client makes calls for.
 
@@ -16,6 +17,7 @@ pub(super) mod client;
 mod download;
 pub(super) mod limits;
 mod multiplexed;
+mod read_rights;
 pub(super) mod refusals;
 pub(super) mod registry;
 pub(super) mod reply_queue;

@@ -6,7 +6,7 @@
 //! fewer, larger pages. On an idle node, a new entry is sent at once.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +16,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::node::{Page, Unreadable};
 use crate::paxos::Slot;
 use crate::server::event_loop::jobs::{JobQueue, PageFilter};
-use crate::wire::client::FromNode;
+use crate::wire::client::{Entry, FromNode};
 use crate::wire::frame;
+use crate::wire::service_tag::{TOPIC, TOPICS_DENIED};
 
 /// The delay that each reader adds to a round: several times the cost of waking that reader.
 const ROUND_PER_READER: Duration = Duration::from_micros(750);
@@ -38,6 +39,8 @@ pub(crate) struct EncodedPage {
     pub(crate) next: Slot,
     pub(crate) message: FromNode,
     pub(crate) framed: Bytes,
+    /// The page for subscribers that may not read topics; `None` if this page has no topics.
+    without_topics: OnceLock<Option<Arc<EncodedPage>>>,
 }
 
 impl EncodedPage {
@@ -47,7 +50,22 @@ impl EncodedPage {
             Err(Unreadable::Cut(kept)) => (first, FromNode::Gone { first: kept }),
             Err(Unreadable::Lost(slots)) => (first, FromNode::Lost(slots)),
         };
-        Arc::new(EncodedPage { first, next, framed: frame::framed(&message), message })
+        let framed = frame::framed(&message);
+        Arc::new(EncodedPage { first, next, framed, message, without_topics: OnceLock::new() })
+    }
+
+    /// Returns this page without keys and topics. It covers the same slots, so its reader sees no
+    /// gap. It is encoded once, however many subscribers get it.
+    pub(super) fn without_topics(&self) -> &EncodedPage {
+        let filtered = self.without_topics.get_or_init(|| {
+            let FromNode::Entries { entries, .. } = &self.message else { return None };
+            let is_topic = |entry: &Entry| entry.body.first() == Some(&TOPIC);
+            let at = entries.iter().position(is_topic)?;
+            let mut shown: Vec<_> = entries.iter().filter(|it| !is_topic(it)).cloned().collect();
+            shown.insert(at, Entry { slot: entries[at].slot, body: TOPICS_DENIED.into() });
+            Some(EncodedPage::new(self.first, Ok((self.next, shown))))
+        });
+        filtered.as_deref().unwrap_or(self)
     }
 }
 
@@ -127,7 +145,6 @@ impl SharedPages {
 mod tests {
     use super::*;
     use crate::server::event_loop::jobs::{Job, queue};
-    use crate::wire::client::Entry;
 
     /// Returns the page cache of a mock node with an entry in each slot, and the sender of the
     /// node's applied slot. The node is always one slot ahead of the published slot.
@@ -145,6 +162,20 @@ mod tests {
             }
         });
         (SharedPages::new(jobs, applied), publish)
+    }
+
+    /// Fails if an event remains, if a message or a slot is lost, or if a page is encoded again.
+    #[test]
+    fn page_without_topics_is_shared_and_covers_the_same_slots() {
+        let entry = |slot, body: &'static [u8]| Entry { slot: Slot(slot), body: body.into() };
+        let entries = vec![entry(1, b"c1"), entry(2, b"t2"), entry(3, b"c3"), entry(4, b"t4")];
+        let page = EncodedPage::new(Slot(0), Ok((Slot(6), entries)));
+        let entries = vec![entry(1, b"c1"), entry(2, TOPICS_DENIED), entry(3, b"c3")];
+        let expected = FromNode::Entries { first: Slot(0), next: Slot(6), entries };
+        assert_eq!(page.without_topics().framed, frame::framed(&expected));
+        assert!(std::ptr::eq(page.without_topics(), page.without_topics()));
+        let chat = EncodedPage::new(Slot(0), Ok((Slot(2), vec![entry(1, b"c1")])));
+        assert!(std::ptr::eq(chat.without_topics(), &raw const *chat));
     }
 
     /// Fails if each reader gets a page of its own, or if a page reaches beyond its round.

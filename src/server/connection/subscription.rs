@@ -6,6 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use super::read_rights::ReadRights;
 use super::reply_queue::ReplyQueue;
 use super::shared_pages::{EncodedPage, SharedPages};
 use crate::paxos::Slot;
@@ -18,6 +19,7 @@ pub(crate) struct Subscription {
     jobs: JobQueue,
     pages: Arc<SharedPages>,
     replies: ReplyQueue,
+    rights: ReadRights,
     /// The first slot of the next page, if the client has subscribed.
     next: Option<Slot>,
     filter: PageFilter,
@@ -35,9 +37,19 @@ impl Subscription {
         jobs: JobQueue,
         pages: Arc<SharedPages>,
         replies: ReplyQueue,
+        rights: ReadRights,
     ) -> Subscription {
         let filter = PageFilter::Filtered;
-        Subscription { jobs, pages, replies, next: None, filter, is_first: true, fetch: None }
+        Subscription {
+            jobs,
+            pages,
+            replies,
+            rights,
+            next: None,
+            filter,
+            is_first: true,
+            fetch: None,
+        }
     }
 
     /// Moves to the page that begins at this slot. A repeated request for the same page keeps the
@@ -79,6 +91,7 @@ impl Subscription {
         let page = fetch.await;
         (self.is_first, self.fetch) = (false, None);
         let page = page?;
+        let page = if self.rights.may_read_topics() { &page } else { page.without_topics() };
         // An entry that is cut, lost or too long for a frame ends the stream: none may be skipped.
         let is_gone = matches!(page.message, FromNode::Gone { .. } | FromNode::Lost(_));
         self.next = (!is_gone && page.framed.len() <= frame::ANSWER_BYTES_MAX).then_some(page.next);
@@ -104,7 +117,8 @@ mod tests {
         let (jobs, _, mut inbox) = queue(false);
         let (_client, replies) = client().await;
         let pages = SharedPages::new(jobs.clone(), tokio::sync::watch::channel(END).1);
-        let mut subscription = Subscription::new(jobs, Arc::new(pages), replies);
+        let mut subscription =
+            Subscription::new(jobs, Arc::new(pages), replies, ReadRights::default());
         for _ in 0..3 {
             subscription.seek((Slot(0), PageFilter::Filtered));
             subscription.fetch_next(END);

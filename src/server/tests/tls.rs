@@ -1,5 +1,7 @@
 //! Tests that a server with TLS refuses every caller that lacks the right certificate.
 
+mod rights;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 mod erasing;
 mod memory;
 mod rate;
+mod readers;
 mod room;
 
 use std::fs;
@@ -42,6 +43,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("services::all::chat_has_times_and_reports_refusals", chat),
         test("services::all::clients_of_the_library_get_their_own_service", library),
+        test("services::all::only_admins_and_readers_read_keys", readers::keys),
+        test("services::all::only_its_own_certificate_unlocks_a_lock", readers::unlock),
         test("services::all::certificates_name_the_cluster_and_guard_hidden_lines", certificates),
         test_if("services::all::a_chat_backup_of_a_release_is_restored", xz, chat_backup),
         test("services::all::poll_supervisors_log_nothing_until_polls_are_used", unused_polls),
