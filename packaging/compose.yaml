@@ -57,9 +57,11 @@ services:
   page:
     <<: *container
     restart: unless-stopped
+    entrypoint: ["indelible-page"]
     command: ["web", "--listen", "0.0.0.0:7080"]
     environment:
       <<: *cluster
+      INDELIBLE_PUBLISH: ${INDELIBLE_PUBLISH:-127.0.0.1}
       HEALTH_PORT: "7080"
       HEALTH_PATH: /readyz
       INDELIBLE_API: ${INDELIBLE_API_TOKENS:+0.0.0.0:7081}
@@ -71,6 +73,7 @@ services:
       INDELIBLE_TRUSTED_PROXY:
       INDELIBLE_USER_HEADER:
       INDELIBLE_WEB_HOST:
+      INDELIBLE_WEB_OPEN:
       INDELIBLE_WEB_OTHERS:
     volumes: ["page:/var/lib/indelible"]
     ports:

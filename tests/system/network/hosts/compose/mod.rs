@@ -184,7 +184,7 @@ fn tools(engine: &Engine) -> Result<(), Failed> {
 }
 
 /// Fails if a setting of `.env` does not reach the page, if the API is open without tokens or
-/// beyond loopback, or if a health check needs a secret.
+/// beyond loopback, if a published page admits everyone, or if a health check needs a secret.
 async fn settings(mut engine: Engine) -> Result<(), Failed> {
     const SECRET: &str = "6f1c0a7be2d94c58a3f07d1e9b24c685";
     let get = |engine: &Engine, port: u16, path: &str, secret: &str| {
@@ -197,6 +197,12 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
     assert!(get(&engine, 7081, "/livez", "").is_err());
 
     engine.stop("page").await?;
+    engine.set_env("INDELIBLE_PUBLISH=0.0.0.0")?;
+    engine.start("page", "")?;
+    let refused = engine.running.get_mut("page").ok_or("it was started")?.ended().await?;
+    let log = engine.log("page");
+    assert!(refused.code() == Some(exit::USAGE) && log.contains("--open"), "{log}");
+
     engine.set_env(&format!(
         "INDELIBLE_WEB_HOST=class.example\r\nINDELIBLE_PUBLISH=0.0.0.0\r\n\
          INDELIBLE_JOIN_CODE=open sesame\r\nINDELIBLE_API_TOKENS=cron a{SECRET}, tv {SECRET} read\r\n"
