@@ -17,6 +17,7 @@ use crate::client::Page;
 use crate::paxos::Slot;
 use crate::services::all::topics::{self, Selection};
 use crate::wire::client::Entry;
+use crate::wire::service_tag::TOPICS_DENIED;
 
 /// The minimum time between two snapshots, in case subscriptions keep failing immediately.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -97,6 +98,10 @@ impl Watch {
                 cause = self.client.permanent_rejection() => return Err(Error::Rejected(cause)),
             };
             match page {
+                // The certificate was removed from the readers, so the query fails with the cause.
+                Some(page) if page.entries.iter().any(|entry| entry.body == TOPICS_DENIED) => {
+                    self.skip_to_current_state().await?;
+                }
                 Some(page) => page.entries.iter().for_each(|entry| self.on_entry(entry)),
                 // A subscription ends only at history that is no longer readable.
                 None => self.skip_to_current_state().await?,
