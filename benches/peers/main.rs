@@ -20,7 +20,6 @@ mod echo;
 mod etcd;
 mod failover;
 mod gateway;
-mod keys;
 mod load;
 mod nats;
 mod ours;

@@ -9,6 +9,7 @@ use indelible::client::{Probe, new_id};
 use indelible::internals::cluster::Access;
 use indelible::internals::net::session_id;
 use indelible::internals::paxos::{Request, RequestNumber};
+use indelible::internals::services::kv;
 use indelible::internals::wire::Outcome::Applied;
 use indelible::internals::wire::{FromNode, Greeting, Hello, Introduction, ToNode, frame, hello};
 use indelible::net::tls::{self, Mode, Tls};
@@ -17,10 +18,10 @@ use indelible::services::kv::KvClient;
 use indelible::{Cluster, NodeStatus, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
+use super::Outcome;
 use super::load::{Reader, Session};
 use super::servers::{self, Layout, Links, Server, retry};
 use super::tls::{CLIENT, Dialer, Stream};
-use super::{Outcome, keys};
 
 /// The name of this build with `--commit sled`.
 pub(crate) const SLED: &str = "indelible-sled";
@@ -134,14 +135,21 @@ impl Ours {
         let cluster = self.cluster.identity();
         let client = session_id(&cluster, new_id());
         let hello = Hello::new(&cluster, hello::Caller::Client { client });
-        let mut caller = Caller { stream, leader: NodeId(leader as u16), client, last: 0 };
+        let mut caller = Caller {
+            stream,
+            leader: NodeId(leader as u16),
+            client,
+            last: 0,
+            is_other_release: false,
+        };
         caller.send(frame::framed(&hello)).await?;
         match frame::open(&caller.frame().await?)? {
             Greeting::Welcome { .. } => (),
             refusal => return Err(format!("{refusal:?}").into()),
         }
         caller.send(frame::framed(&Introduction::own(None))).await?;
-        caller.frame().await?;
+        let introduction: Introduction = frame::open(&caller.frame().await?)?;
+        caller.is_other_release = introduction.program != env!("CARGO_PKG_VERSION");
         Ok(caller)
     }
 
@@ -157,6 +165,7 @@ pub(crate) struct Caller {
     leader: NodeId,
     client: ClientId,
     last: u64,
+    is_other_release: bool,
 }
 
 impl Caller {
@@ -186,7 +195,7 @@ impl Session for Caller {
     async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
         self.last += 1;
         let (client, number) = (self.client, RequestNumber(self.last));
-        let body = keys::put(key, value);
+        let body = kv::put(key, value.into(), self.is_other_release);
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
         self.send(frame::framed(&ToNode::Request(request))).await?;
         loop {
@@ -206,11 +215,13 @@ impl Session for Caller {
 impl Reader for Caller {
     async fn read(&mut self, key: &str) -> Outcome<Bytes> {
         self.last += 1;
-        let query = ToNode::Query { id: self.last, body: keys::get(key) };
+        let body = kv::get(key, self.is_other_release).ok_or("no query")?;
+        let query = ToNode::Query { id: self.last, body };
         self.send(frame::framed(&query)).await?;
         loop {
             if let FromNode::Answer { result, .. } = self.receive().await? {
-                return keys::decode_value(&result.map_err(|why| format!("{why:?}"))?);
+                let answer = result.map_err(|why| format!("{why:?}"))?;
+                return Ok(kv::value(&answer).ok_or("the answer has no value")?);
             }
         }
     }

@@ -98,8 +98,7 @@ impl KvClient {
     /// Fails if the key is invalid, or if the cluster is unavailable.
     pub async fn get(&self, key: &str) -> Result<Option<KeyValue>, Error> {
         check_key(key)?;
-        let query = Query::Values { topics: Selection(vec![key.to_owned()]), after: String::new() };
-        match self.query(query).await? {
+        match self.query(query_for(key)).await? {
             Answer::Last { mut events, .. } => {
                 Ok(events.pop().map(|(slot, event)| KeyValue::new(slot, event)))
             }
@@ -208,15 +207,7 @@ impl KvClient {
         action: Action,
         condition: Condition,
     ) -> Result<Slot, Error> {
-        let if_last = match condition {
-            Condition::Always => None,
-            Condition::Missing => Some(None),
-            Condition::LastSlot(slot) => Some(Some(slot)),
-        };
-        // Nobody can claim or block the empty name, and a closed chat room still admits moderators.
-        let by = Actor { is_moderator: true, ..Actor::new("", Proof::None) };
-        // The session deduplicates retries, so the write needs no idempotency key.
-        let write = Write { by, topic: key.to_owned(), action, once: None, if_last, fence: None };
+        let write = write_for(key, action, condition);
         let send = |write| self.wait_for(self.session.call(Command::from(write).encode()));
         let mut reply = send(write.clone()).await?;
         if let Some(fallback) = reply.body.as_ref().and_then(|it| write.fallback(reply.slot, it)) {
@@ -295,6 +286,24 @@ impl KvClient {
             }
         }
     }
+}
+
+/// Returns the query for the value of a key.
+pub(crate) fn query_for(key: &str) -> Query {
+    Query::Values { topics: Selection(vec![key.to_owned()]), after: String::new() }
+}
+
+/// Returns the write of a native client.
+pub(crate) fn write_for(key: &str, action: Action, condition: Condition) -> Write {
+    let if_last = match condition {
+        Condition::Always => None,
+        Condition::Missing => Some(None),
+        Condition::LastSlot(slot) => Some(Some(slot)),
+    };
+    // Nobody can claim or block the empty name, and a closed chat room still admits moderators.
+    let by = Actor { is_moderator: true, ..Actor::new("", Proof::None) };
+    // The session deduplicates retries, so the write needs no idempotency key.
+    Write { by, topic: key.to_owned(), action, once: None, if_last, fence: None }
 }
 
 /// Returns the slot in which a write took effect.

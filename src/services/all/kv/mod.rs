@@ -3,7 +3,7 @@
 //! Keys share one namespace with topics, but key commands leave event topics alone. Retention never
 //! removes the current value of a key. `docs/kv.md` is the manual.
 
-mod client;
+pub(crate) mod client;
 mod error;
 mod watch;
 
