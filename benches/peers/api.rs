@@ -1,4 +1,4 @@
-//! Registers, locks and watches: through Indelible's gateway, and over etcd's gRPC.
+//! Keys, locks and watches: through Indelible's gateway, and over etcd's gRPC.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use super::{Options, Outcome, gateway};
 
 /// A connection with one call at a time.
 pub(crate) trait Api {
-    /// Reads a register, and returns its version.
+    /// Reads a key, and returns its version.
     async fn get(&mut self, key: &str) -> Outcome<u64>;
-    /// Reads all registers with a prefix, and returns the size of the answer.
+    /// Reads all keys with a prefix, and returns the size of the answer.
     async fn scan(&mut self, prefix: &str) -> Outcome<usize>;
-    /// Writes [`VALUE`]. Returns false if the register does not have the given version.
+    /// Writes [`VALUE`]. Returns false if the key does not have the given version.
     async fn put(&mut self, key: &str, version: Option<u64>) -> Outcome<bool>;
     async fn lock(&mut self, name: &str) -> Outcome<()>;
     async fn unlock(&mut self) -> Outcome<()>;
@@ -27,7 +27,7 @@ pub(crate) trait Api {
 }
 
 pub(crate) const VALUE: &[u8] = &[b'x'; 256];
-const REGISTERS: usize = 1000;
+const KEYS: usize = 1000;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Load {
@@ -49,9 +49,9 @@ type Case = (&'static str, usize, Load);
 
 const NEAR: &[Case] = &[
     ("idle members: processor time, ms a second", 0, Load::Idle),
-    ("64 readers of 1,000 registers, a second", 64, Load::Reads(100)),
+    ("64 readers of 1,000 keys, a second", 64, Load::Reads(100)),
     ("64 clients, 90 % reads, a second", 64, Load::Reads(90)),
-    ("16 readers of 100 registers, calls a second", 16, Load::Scans),
+    ("16 readers of 100 keys, calls a second", 16, Load::Scans),
     ("64 writers, a second", 64, Load::Reads(0)),
     ("compare-and-set among 16, successes a second", 16, Load::CompareAndSet),
     ("a write reaches 200 watchers, median ms", 201, Load::Watch { is_lock: false }),
@@ -67,7 +67,7 @@ const PACED: &[Case] = &[("1,500 writes a second, p99.9 ms", 128, Load::Paced(15
 
 /// Runs a part, and prints a row of medians for each case. A ratio above 1 favours Indelible.
 pub(crate) async fn run(part: &str, options: &Options) -> Outcome<()> {
-    // The last part first overwrites the registers until the index of the topics is full.
+    // The last part first overwrites the keys until the index of the topics is full.
     let (cases, round_trip, overwrites) = match part {
         "api" => (NEAR, Duration::ZERO, 1),
         "api-far" => (FAR, Duration::from_millis(40), 1),
@@ -113,16 +113,16 @@ pub(crate) async fn run(part: &str, options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-fn register(number: usize) -> String {
-    format!("r{:03}", number % REGISTERS)
+fn key(number: usize) -> String {
+    format!("r{:03}", number % KEYS)
 }
 
 async fn fill<A: Api>(connect: impl AsyncFn() -> Outcome<A>, times: usize) -> Outcome<()> {
     const WRITERS: usize = 100;
     let write = async |first| {
         let mut client = connect().await?;
-        for number in (first..REGISTERS * times).step_by(WRITERS) {
-            client.put(&register(number), None).await?;
+        for number in (first..KEYS * times).step_by(WRITERS) {
+            client.put(&key(number), None).await?;
         }
         Outcome::Ok(())
     };
@@ -136,7 +136,7 @@ async fn measure<A: Api>(
     time: Duration,
 ) -> Outcome<f64> {
     let name = &format!("n{}", fastrand::u64(..));
-    let any = || register(fastrand::usize(..));
+    let any = || key(fastrand::usize(..));
     let millis = |since: Instant| since.elapsed().as_secs_f64() * 1e3;
     let rate = |samples: Vec<()>| samples.len() as f64 / time.as_secs_f64();
     Ok(match load {
@@ -161,8 +161,8 @@ async fn measure<A: Api>(
         }
         Load::CompareAndSet => {
             let step = async |client: &mut A| {
-                let version = client.get(&register(0)).await?;
-                Ok(client.put(&register(0), Some(version)).await?.then_some(()))
+                let version = client.get(&key(0)).await?;
+                Ok(client.put(&key(0), Some(version)).await?.then_some(()))
             };
             rate(repeat(clients, time, step).await?)
         }

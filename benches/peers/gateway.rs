@@ -10,6 +10,8 @@ pub(crate) struct Caller {
     stream: BufReader<Box<dyn Stream>>,
     line: String,
     body: Vec<u8>,
+    /// The `Indelible-Slot` header of the last response.
+    slot: Option<u64>,
     /// The path of the current hold.
     hold: String,
 }
@@ -17,7 +19,13 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) async fn connect(port: u16) -> Outcome<Caller> {
         let stream = BufReader::with_capacity(64 << 10, Dialer::default().connect(port).await?);
-        Ok(Caller { stream, line: String::new(), body: Vec::new(), hold: String::new() })
+        Ok(Caller {
+            stream,
+            line: String::new(),
+            body: Vec::new(),
+            slot: None,
+            hold: String::new(),
+        })
     }
 
     async fn line(&mut self) -> Outcome<&str> {
@@ -36,12 +44,15 @@ impl Caller {
         );
         self.stream.write_all(&[head.as_bytes(), body].concat()).await?;
         let status: u16 = self.line().await?.split(' ').nth(1).ok_or("no status")?.parse()?;
-        let mut length = 0;
+        let (mut length, mut slot) = (0, None);
         while let Some((name, value)) = self.line().await?.split_once(": ") {
-            if name == "content-length" {
-                length = value.parse()?;
+            match name {
+                "content-length" => length = value.parse()?,
+                "indelible-slot" => slot = Some(value.parse()?),
+                _ => (),
             }
         }
+        self.slot = slot;
         self.body.resize(length, 0);
         self.stream.read_exact(&mut self.body).await?;
         match status {
@@ -54,19 +65,18 @@ impl Caller {
 
 impl Api for Caller {
     async fn get(&mut self, key: &str) -> Outcome<u64> {
-        self.call(&format!("GET /v1/topics/{key}/last"), "", b"").await?;
-        let (_, rest) = str::from_utf8(&self.body)?.split_once("\"slot\":").ok_or("no event")?;
-        Ok(rest.split(',').next().unwrap_or(rest).parse()?)
+        self.call(&format!("GET /v1/kv/{key}"), "", b"").await?;
+        Ok(self.slot.ok_or("the response has no slot")?)
     }
 
     async fn scan(&mut self, prefix: &str) -> Outcome<usize> {
-        self.call(&format!("GET /v1/topics/{prefix}*/last"), "", b"").await?;
+        self.call(&format!("GET /v1/kv?prefix={prefix}"), "", b"").await?;
         Ok(self.body.len())
     }
 
     async fn put(&mut self, key: &str, version: Option<u64>) -> Outcome<bool> {
-        let condition = version.map(|slot| format!("&if_last={slot}")).unwrap_or_default();
-        self.call(&format!("POST /v1/topics/{key}/events?keep=true{condition}"), "", VALUE).await
+        let condition = version.map(|slot| format!("?if_last={slot}")).unwrap_or_default();
+        self.call(&format!("PUT /v1/kv/{key}{condition}"), "", VALUE).await
     }
 
     async fn lock(&mut self, name: &str) -> Outcome<()> {

@@ -58,7 +58,7 @@ const PARTS: [(&str, &str); 15] = [
     ("far", "a round trip of 40 ms between nodes"),
     ("failover", "a leader that is killed, or falls silent"),
     ("failover-tls", "the same with mutual TLS"),
-    ("api", "registers, locks and watches through the gateway, beside etcd's gRPC"),
+    ("api", "keys, locks and watches through the gateway, beside etcd's gRPC"),
     ("api-far", "the same with a round trip of 40 ms between nodes"),
     ("api-snapshots", "the same for writes at a fixed rate, across snapshots"),
     ("disks", "slow syncs, of the leader or of all nodes"),

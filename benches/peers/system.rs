@@ -43,6 +43,9 @@ impl System {
         let mut systems = vec![ours("indelible", &ours::program(), &[]).await?];
         if let Some(program) = &options.against {
             systems.push(ours("other", program, &[]).await?);
+            if options.peers.contains(&ours::SLED) {
+                systems.push(ours("other-sled", program, &["--commit=sled"]).await?);
+            }
         }
         let peer = async |name| {
             Outcome::Ok(match name {

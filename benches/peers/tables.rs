@@ -116,6 +116,7 @@ fn heading(system: &str) -> &str {
         "indelible" => "Indelible",
         ours::SLED => "Indelible, sled mode",
         "other" => "the other build",
+        "other-sled" => "the other build, sled mode",
         "zookeeper" => "ZooKeeper",
         nats::SYNCED => "NATS (appends), sync always",
         nats::UNSYNCED => "NATS (appends), default (can lose acknowledged writes)",
