@@ -21,7 +21,7 @@
 use std::ffi::{c_int, c_uint};
 use std::fs::{File, TryLockError};
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -93,9 +93,7 @@ impl Registration {
     ///
     /// If the disk fails. The sync must not be retried.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.watched.file.sync_data()?;
-        self.watched.syncs.fetch_add(1, Ordering::AcqRel);
-        Ok(())
+        self.watched.sync()
     }
 }
 
@@ -115,6 +113,13 @@ impl Drop for Registration {
 }
 
 impl Watched {
+    fn sync(&self) -> io::Result<()> {
+        // The standard library repeats a call that a signal has interrupted.
+        self.file.sync_data()?;
+        self.syncs.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+
     /// Whether sled has the file open, which shows in the lock that sled holds meanwhile.
     fn is_open_in_sled(&self) -> bool {
         let locked = self.file.try_lock_shared();
@@ -138,11 +143,10 @@ extern "C" fn sync_file_range(fd: c_int, offset: i64, length: i64, flags: c_uint
         // The file may belong to a store, so the call must not succeed.
         Err(error) => return set_errno(error),
     };
-    if let Err(error) = rustix::fs::fdatasync(watched.file.as_fd()) {
+    if let Err(error) = watched.sync() {
         // The error is not returned: sled might hang on it, or only log it and go on.
-        fail(&verdict::line(&watched.path, &error.into()));
+        fail(&verdict::line(&watched.path, &error));
     }
-    watched.syncs.fetch_add(1, Ordering::AcqRel);
     0
 }
 

@@ -85,8 +85,7 @@ async fn hanging_leader() -> Result<(), Failed> {
     faulty.write(TIMEOUT).await
 }
 
-/// Fails if a follower votes without an fsync. With `--commit sled`, the fsync bypasses the C
-/// library and its injected faults, so `master::commit` checks that mode with strace.
+/// Fails if a follower votes without an fsync. `master::commit` checks `--commit sled`.
 async fn hanging_followers() -> Result<(), Failed> {
     let faulty = Faulty::start(Duration::from_secs(5)).await?;
     faulty.inject(NodeId(1), "hang")?;

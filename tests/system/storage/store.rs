@@ -34,6 +34,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         need::test("storage::store::the_ballast_opens_a_full_disk", &[Need::Root], full_disk),
         need::test("storage::store::a_failed_sync_ends_the_process", strace, failed_syncs),
+        need::test("storage::store::an_interrupted_fsync_is_repeated", strace, interrupted_syncs),
         need::test("storage::store::a_format_killed_midway_is_done_again", strace, killed_format),
         need::test("storage::store::it_is_synced_before_it_is_read", strace, synced_before_read),
     ]
@@ -226,6 +227,24 @@ fn failed_syncs() -> Result<(), Failed> {
     }
     eprintln!("store: a failed sync at each of {failures} points, nothing lost");
     assert!(failures >= 3, "only {failures} points in {COMMITS} commits");
+    Ok(())
+}
+
+/// Fails if EINTR counts as a disk failure, or if an interrupted fsync counts as a successful one.
+fn interrupted_syncs() -> Result<(), Failed> {
+    let data = data()?;
+    let (path, trace) = (data.path().join("store"), data.path().join("trace"));
+    format(&path, 0)?;
+    let role = role("store-committer", &path)?;
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-qq", "-P"]).arg(path.join("log/db")).arg("-o").arg(&trace);
+    strace.args(["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EINTR:when=1+2"]);
+    let output = strace.arg(role.get_program()).args(role.get_args()).output()?;
+    assert!(output.status.success(), "{output:?}");
+    let calls = fs::read_to_string(&trace)?;
+    let interrupted = calls.matches("INJECTED").count();
+    assert!(interrupted > 0, "{calls}");
+    assert_eq!(calls.matches("= 0").count(), interrupted, "{calls}");
     Ok(())
 }
 
