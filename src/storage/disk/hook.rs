@@ -134,6 +134,10 @@ fn lock() -> std::sync::MutexGuard<'static, Vec<Arc<Watched>>> {
     WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+// In a shared library that is loaded at run time, the dynamic linker would bind sled's call to the
+// C library, which it has loaded earlier. A protected symbol always binds within its own library.
+std::arch::global_asm!(".protected sync_file_range");
+
 /// Replaces the C library's function of the same name. Syncs all data of a registered file.
 #[unsafe(no_mangle)]
 extern "C" fn sync_file_range(fd: c_int, offset: i64, length: i64, flags: c_uint) -> c_int {

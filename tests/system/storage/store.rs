@@ -35,6 +35,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         need::test("storage::store::the_ballast_opens_a_full_disk", &[Need::Root], full_disk),
         need::test("storage::store::a_failed_sync_ends_the_process", strace, failed_syncs),
         need::test("storage::store::an_interrupted_fsync_is_repeated", strace, interrupted_syncs),
+        need::test("storage::store::the_hook_is_protected", &[Need::Program("readelf")], protected),
         need::test("storage::store::a_format_killed_midway_is_done_again", strace, killed_format),
         need::test("storage::store::it_is_synced_before_it_is_read", strace, synced_before_read),
     ]
@@ -245,6 +246,15 @@ fn interrupted_syncs() -> Result<(), Failed> {
     let interrupted = calls.matches("INJECTED").count();
     assert!(interrupted > 0, "{calls}");
     assert_eq!(calls.matches("= 0").count(), interrupted, "{calls}");
+    Ok(())
+}
+
+/// Fails if the dynamic linker may bind sled's call to the C library. That would happen in a
+/// `cdylib` that embeds this crate, which then could not open any store.
+fn protected() -> Result<(), Failed> {
+    let symbols = said(&Command::new("readelf").args(["-W", "--dyn-syms", *PROGRAM]).output()?);
+    let hook = symbols.lines().find(|line| line.ends_with(" sync_file_range"));
+    assert!(hook.is_some_and(|line| line.contains("PROTECTED")), "{hook:?}");
     Ok(())
 }
 
