@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -37,7 +37,7 @@ const ATTEMPTS_SPAN: Duration = Duration::from_millis(500);
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     let mut candidates = resolve(address).await?;
     if let [only] = candidates[..] {
-        return TcpStream::connect(only).await;
+        return connect_to(only).await;
     }
     // An address that drops packets then delays only the first connection.
     let reached = names().get(address).and_then(|lookups| lookups.reached);
@@ -55,7 +55,7 @@ async fn connect_to_any(candidates: &[SocketAddr]) -> io::Result<TcpStream> {
     let (mut untried, mut attempts) = (candidates.iter().copied(), FuturesUnordered::new());
     let mut failure = io::ErrorKind::NotFound.into();
     loop {
-        attempts.extend(untried.next().map(TcpStream::connect));
+        attempts.extend(untried.next().map(connect_to));
         match timeout(delay, attempts.next()).await {
             Ok(Some(Ok(stream))) => return Ok(stream),
             Ok(Some(Err(error))) => failure = error,
@@ -63,6 +63,23 @@ async fn connect_to_any(candidates: &[SocketAddr]) -> io::Result<TcpStream> {
             Err(_) => (),
         }
     }
+}
+
+async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // The kernel may choose the port of a stopped member as the local port. Without this option,
+    // that member could not listen until a minute after the connection is closed.
+    socket.set_reuseaddr(true)?;
+    connect_from(socket, address).await
+}
+
+async fn connect_from(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = socket.connect(address).await?;
+    // If nobody listens and the kernel chooses the same port, TCP connects the socket to itself.
+    if stream.local_addr()? == stream.peer_addr()? {
+        return Err(rustix::io::Errno::CONNREFUSED.into());
+    }
+    Ok(stream)
 }
 
 /// Limits the number of bytes that wait unsent in a socket. Bytes in flight do not count, so a fast
@@ -182,10 +199,37 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::{Arc, mpsc};
 
+    use tokio::net::TcpListener;
+
     use super::*;
 
     fn answer(port: u16) -> Vec<SocketAddr> {
         vec![SocketAddr::from(([10, 0, 0, 1], port))]
+    }
+
+    /// Fails if a client or a peer takes its own bytes for those of a stopped member.
+    #[tokio::test]
+    async fn a_connection_to_itself_is_refused() {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let own = socket.local_addr().expect("bound");
+        let error = connect_from(socket, own).await.expect_err("nobody listens");
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    /// Fails if a member cannot start because an outgoing connection happens to use its port.
+    #[tokio::test]
+    async fn an_outgoing_connection_does_not_block_its_port() {
+        let peer = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = peer.local_addr().expect("bound").to_string();
+        // A connection of a different program may share the local port, and block it.
+        for _ in 0..10 {
+            let stream = connect(&address).await.expect("connected");
+            if TcpListener::bind(stream.local_addr().expect("bound")).await.is_ok() {
+                return;
+            }
+        }
+        panic!("every connection blocked its port");
     }
 
     /// Fails if a plain address causes a lookup.
