@@ -101,16 +101,18 @@ impl SpaceWatch {
         }
     }
 
-    /// Restores a missing ballast if that leaves `spare` bytes free.
+    /// Restores a missing or sparse ballast if that leaves `spare` bytes free.
     fn restore_ballast(&mut self, free: u64, spare: u64) {
-        let Some(ballast) = self.ballast.as_ref().filter(|it| it.is_missing()) else { return };
-        let (path, needed) = (ballast.path.display(), ballast.bytes.saturating_add(spare));
+        let Some(ballast) = &mut self.ballast else { return };
+        let Some(defect) = ballast.defect() else { return };
+        let path = ballast.path.display().to_string();
+        let needed = ballast.bytes.saturating_add(spare);
         // The room that a dropped history has left is meant for the one that is arriving.
         if free < needed || DiskArchive::awaits_snapshot(&self.store) {
             if !std::mem::replace(&mut self.is_missing_logged, true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "ballast file {path} is missing, so no disk space is reserved for \
+                    "ballast file {path} is {defect}, so no disk space is reserved for \
                      emergencies. The file will be recreated when {} MiB are free",
                     needed.div_ceil(1 << 20)
                 );
@@ -121,13 +123,14 @@ impl SpaceWatch {
         match ballast.restore() {
             Ok(()) => tracing::warn!(
                 target: LOG_TARGET,
-                "recreated the missing ballast file {path}, which reserves disk space for the store"
+                "recreated the {defect} ballast file {path}, which reserves disk space for the \
+                 store"
             ),
             Err(error) => {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "ballast file {path} is missing, so the store has no reserved disk space. The \
-                     file cannot be recreated until the node restarts: {error}"
+                    "ballast file {path} is {defect}, so the store has no reserved disk space. \
+                     The file cannot be recreated until the node restarts: {error}"
                 );
                 self.ballast = None;
             }

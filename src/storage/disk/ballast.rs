@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
@@ -22,6 +23,8 @@ pub(crate) const SIZE_FILE_NAME: &str = "ballast-size";
 pub(crate) struct Ballast {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
+    /// Whether this process has allocated the file.
+    is_restored: bool,
 }
 
 impl Ballast {
@@ -42,16 +45,22 @@ impl Ballast {
             let _ = record_size(store, bytes);
             Some(bytes)
         })?;
-        (bytes > 0).then_some(Ballast { path, bytes })
+        (bytes > 0).then_some(Ballast { path, bytes, is_restored: false })
     }
 
-    /// Whether the file is gone, or was truncated.
-    pub(crate) fn is_missing(&self) -> bool {
-        fs::metadata(&self.path).map_or(0, |file| file.len()) < self.bytes
+    /// Returns why the file does not reserve its space: it is "missing" or "sparse".
+    pub(crate) fn defect(&self) -> Option<&'static str> {
+        let Some(file) = fs::metadata(&self.path).ok().filter(|file| file.len() >= self.bytes)
+        else {
+            return Some("missing");
+        };
+        // Some file systems, such as ZFS, never report the blocks, so one attempt must be enough.
+        (!self.is_restored && file.blocks() * 512 < self.bytes).then_some("sparse")
     }
 
     /// Allocates the file again. Leaves no file after an error.
-    pub(crate) fn restore(&self) -> io::Result<()> {
+    pub(crate) fn restore(&mut self) -> io::Result<()> {
+        self.is_restored = true;
         // A partial allocation would take the last free space of the disk.
         hold(&self.path, self.bytes).inspect_err(|_| drop(free(&self.path)))
     }
@@ -113,8 +122,6 @@ pub fn free(path: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
     /// Fails if the last, partial chunk is omitted or is rounded up to a whole chunk.
@@ -135,10 +142,28 @@ mod tests {
         Ballast::create(store, 0).expect("nothing to do");
         assert!(Ballast::of_store(store).is_none());
         hold(&store.join(FILE_NAME), 4096).expect("a ballast without a recorded size");
-        assert!(!Ballast::of_store(store).expect("found").is_missing());
+        assert_eq!(Ballast::of_store(store).expect("found").defect(), None);
         free(&store.join(FILE_NAME)).expect("removed");
         let ballast = Ballast::of_store(store).expect("remembered");
-        assert_eq!((ballast.bytes, ballast.is_missing()), (4096, true));
+        assert_eq!((ballast.bytes, ballast.defect()), (4096, Some("missing")));
+    }
+
+    /// Fails if a sparse copy counts as reserved space, or if a file system that reports no blocks
+    /// makes the node allocate the file over and over.
+    #[test]
+    fn a_sparse_ballast_is_allocated_once() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join(FILE_NAME);
+        let make_sparse = || File::create(&path).and_then(|it| it.set_len(1 << 20)).expect("made");
+        make_sparse();
+        let mut ballast = Ballast::of_store(folder.path()).expect("found");
+        assert_eq!(ballast.defect(), Some("sparse"));
+        ballast.restore().expect("room");
+        assert_eq!(Ballast::of_store(folder.path()).expect("found").defect(), None);
+        make_sparse();
+        assert_eq!(ballast.defect(), None);
+        free(&path).expect("removed");
+        assert_eq!(ballast.defect(), Some("missing"));
     }
 
     #[test]
