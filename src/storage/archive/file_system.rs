@@ -18,6 +18,8 @@ use tempfile::NamedTempFile;
 
 use crate::storage::disk::{lease, mode, sync};
 
+const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
+
 /// The maximum number of segments that await a sync. Each of them keeps a descriptor open.
 pub(crate) const UNSYNCED_SEGMENTS_MAX: usize = 64;
 
@@ -89,7 +91,8 @@ pub(super) trait OpenFile: Debug + Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// The file system of the operating system.
+/// The file system of the operating system. A deleted folder counts as empty, and the next write
+/// recreates it: the memory of the running node may hold the last copy of the state.
 #[derive(Debug)]
 pub(super) struct Os;
 
@@ -113,7 +116,10 @@ impl FileSystem for Os {
     }
 
     fn names(&self, folder: &Path) -> io::Result<Vec<OsString>> {
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name())).collect()
+        match fs::read_dir(folder) {
+            Err(error) if is_deleted_from_store(folder, &error) => Ok(Vec::new()),
+            entries => entries?.map(|entry| Ok(entry?.file_name())).collect(),
+        }
     }
 
     fn length(&self, path: &Path) -> io::Result<u64> {
@@ -137,7 +143,8 @@ impl FileSystem for Os {
     }
 
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(mode::options().write(true).create_new(is_new).open(path)?))
+        let open = || mode::options().write(true).create_new(is_new).open(path);
+        Ok(Arc::new(write_in(sync::parent(path), open)?))
     }
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
@@ -145,13 +152,15 @@ impl FileSystem for Os {
     }
 
     fn create_temporary(&self, path: &Path) -> io::Result<(PathBuf, Arc<dyn OpenFile>)> {
-        let (file, path) = NamedTempFile::new_in(sync::parent(path))?.keep()?;
+        let folder = sync::parent(path);
+        let (file, path) = write_in(folder, || NamedTempFile::new_in(folder))?.keep()?;
         Ok((path, Arc::new(LargeFile(Some(file)))))
     }
 
     fn open_or_create(&self, path: &Path) -> io::Result<(Arc<dyn OpenFile>, u64)> {
         let mut options = mode::options();
-        let file = options.read(true).write(true).create(true).truncate(false).open(path)?;
+        options.read(true).write(true).create(true).truncate(false);
+        let file = write_in(sync::parent(path), || options.open(path))?;
         let length = file.metadata()?.len();
         Ok((Arc::new(LargeFile(Some(file))), length))
     }
@@ -165,7 +174,7 @@ impl FileSystem for Os {
     }
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        sync::replace(path, content)
+        write_in(sync::parent(path), || sync::replace(path, content))
     }
 
     fn sync_and_drop_cache(&self, path: &Path) -> io::Result<()> {
@@ -178,8 +187,34 @@ impl FileSystem for Os {
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        sync::folder(folder)
+        write_in(folder, || sync::folder(folder))
     }
+}
+
+/// Runs a write in a folder of a store. If the folder was deleted, recreates it and tries again.
+fn write_in<T>(folder: &Path, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    match write() {
+        Err(error) if is_deleted_from_store(folder, &error) => (),
+        outcome => return outcome,
+    }
+    match fs::create_dir(folder) {
+        Ok(()) => tracing::warn!(
+            target: LOG_TARGET,
+            "{}: recreated the directory, which was deleted while the node was running",
+            folder.display()
+        ),
+        // Only a file was deleted, or another thread was faster.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (),
+        Err(error) => return Err(error),
+    }
+    // Without this sync, a power cut could take the folder, with all files that are synced in it.
+    sync::folder(sync::parent(folder))?;
+    write()
+}
+
+/// Whether `error` is about something that is missing from a store that still exists.
+fn is_deleted_from_store(folder: &Path, error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound && folder.with_file_name("identity").exists()
 }
 
 impl OpenFile for File {

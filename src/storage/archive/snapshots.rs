@@ -117,6 +117,25 @@ impl Folder {
         Ok(Prepared::Small(SNAPSHOT.seal(&content)))
     }
 
+    /// Stores a large snapshot whose temporary file was deleted while it was being written. `state`
+    /// still has that file open.
+    fn copy_deleted(
+        &self,
+        path: &Path,
+        slot: Slot,
+        archive: Extent,
+        state: &SnapshotBytes,
+    ) -> io::Result<SnapshotBytes> {
+        let length = state.length();
+        let header =
+            codec::encode(&Header { fingerprint: self.fingerprint, slot, archive, length });
+        let (temporary, copy) =
+            large_snapshot::write(&*self.files, path, &header, length, &mut |out| {
+                state.pieces().try_for_each(|it| out.write_all(&it.map_err(io::Error::other)?))
+            })?;
+        self.files.rename(&temporary, path).map(|()| copy)
+    }
+
     /// The slots of all snapshot files, intact or not, ascending.
     pub(super) fn snapshot_slots(&self) -> Result<Vec<Slot>, ArchiveError> {
         SNAPSHOT.list(&*self.files, &self.path).map_err(|error| ArchiveError::io(&self.path, error))
@@ -212,7 +231,13 @@ impl Snapshots {
             }
             Prepared::Large(temporary, state) => {
                 // The file is synced, so a power cut leaves it whole or without this name.
-                files.rename(&temporary, &path).map_err(failed)?;
+                let state = match files.rename(&temporary, &path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                        self.folder.copy_deleted(&path, slot, archive, &state)
+                    }
+                    renamed => renamed.map(|()| state),
+                };
+                let state = state.map_err(failed)?;
                 // A removal and a trim of the log follow, so a power cut must not undo the rename.
                 files.sync_folder(&self.folder.path).map_err(failed)?;
                 self.large.insert(slot, Ok(Snapshot { slot, archive, state }));

@@ -17,6 +17,7 @@ use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 mod blocks;
 mod damage;
+mod deleted;
 mod dropping;
 mod large;
 mod leftovers;

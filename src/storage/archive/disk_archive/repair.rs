@@ -213,11 +213,5 @@ impl Repair for DiskArchive {
             SNAPSHOT.path(&folder.path, slot).display()
         );
         self.snapshots().condemn(slot);
-        // Without its folder, the next snapshot would stop the node, whose memory may have the last
-        // copy of the state. That snapshot also reports any error here.
-        if folder.files.is_folder(&folder.path).is_ok_and(|exists| !exists) {
-            let _ =
-                std::fs::create_dir(&folder.path).and_then(|()| sync::folder(&self.shared.path));
-        }
     }
 }
