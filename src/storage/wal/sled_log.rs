@@ -5,12 +5,14 @@
 //! - `flush` ends in `sync_file_range`, which does not reach the disk. `disk::hook` replaces that
 //!   by a counted `fdatasync`. Opening the log fails if a flush does not raise the count.
 //! - A page above a quarter of a segment goes to `blobs/`, which is never synced. Values are
-//!   therefore small (`group::VALUE_BYTES_MAX`), and a file in `blobs/` counts as damage.
+//!   therefore small (`group::VALUE_BYTES_MAX`), and a blob counts as damage.
 //! - A flush ends within a block, and the next flush rewrites that block. If a crash tears the
 //!   block, sled loses the end of the earlier flush. Each flush therefore ends with a block of
 //!   padding ([`PADDING`]), which may safely be lost.
 //! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
 //!   more. Such files are removed first, under the store's lock.
+//! - sled refuses an intact log if `conf` or its index (`snap.*`) is damaged, although it can
+//!   rebuild both. It also takes any file named `snap.*` for the index. Such files are moved aside.
 //! - On damage, sled panics or drops the newest values. After `Corruption` or an unexplained panic,
 //!   the log counts as *damaged*, never as *empty*. The high-water file reveals dropped values.
 //!   sled also panics on system errors such as too little memory; these are not reported as damage
@@ -26,6 +28,7 @@
 //! - sled does not sync the file `conf` of a new log, so [`SledLog::open`] syncs it.
 //! - A dropped sled instance releases its lock late, so opening retries for a second.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -52,6 +55,12 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key of the padding. No value of the log has this key, since those keys have 8 bytes.
 const PADDING: &[u8] = b"probe";
+
+/// The bytes after the content of sled's index: the content's length and its checksum.
+const INDEX_TRAILER_BYTES: usize = 12;
+
+/// The bytes after the content of `conf`: the content's checksum.
+const CONF_TRAILER_BYTES: usize = 4;
 
 pub(super) struct SledLog {
     folder: PathBuf,
@@ -108,6 +117,7 @@ impl SledLog {
         let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
         // After a failed sync, the page cache may show values that the disk does not have.
         drop_caches(folder)?;
+        set_aside_unusable(folder)?;
         // sled would take an unreadable segment for a torn one, and overwrite it.
         sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
         // sled hangs if it cannot start a thread, so that error must show here.
@@ -227,7 +237,7 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
         sled::Error::Io(error) => Error::io(folder, error),
         sled::Error::Corruption { at, .. } => {
             let at = at.map(|at| format!(" at offset {}", at.lid())).unwrap_or_default();
-            Error::damaged(folder, format!("the storage engine found invalid data{at}"))
+            Error::damaged(&folder.join("db"), format!("the storage engine found invalid data{at}"))
         }
         sled::Error::CollectionNotFound(_)
         | sled::Error::Unsupported(_)
@@ -243,7 +253,7 @@ fn open_error(folder: &Path, what: &str, message: &str) -> Error {
     // A report of damage makes the operator replace the store, which may be sound.
     match external_cause(message) {
         Some(error) => Error::io(folder, error),
-        None => Error::damaged(folder, what),
+        None => Error::damaged(&folder.join("db"), what),
     }
 }
 
@@ -293,21 +303,68 @@ fn is_lock(error: &sled::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-fn remove_generating(folder: &Path) -> Result<(), Error> {
+/// The files that sled takes for its index, which it calls a snapshot.
+fn index_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     let io = |error| Error::io(folder, error);
+    let mut files = Vec::new();
     for entry in fs::read_dir(folder).map_err(io)? {
         let entry = entry.map_err(io)?;
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        if name.starts_with("snap.") && name.ends_with(".generating") {
+        if entry.file_name().as_encoded_bytes().starts_with(b"snap.") {
+            files.push(entry.path());
+        }
+    }
+    Ok(files)
+}
+
+fn remove_generating(folder: &Path) -> Result<(), Error> {
+    for path in index_files(folder)? {
+        if path.extension().is_some_and(|it| it == "generating") {
             tracing::warn!(
                 target: LOG_TARGET,
-                file = %entry.path().display(), "removing an incomplete storage engine snapshot"
+                file = %path.display(), "removing an incomplete storage engine snapshot"
             );
-            fs::remove_file(entry.path()).map_err(io)?;
+            fs::remove_file(&path).map_err(|error| Error::io(&path, error))?;
         }
     }
     Ok(())
+}
+
+/// Moves a damaged `conf`, a damaged index and files that only resemble an index out of sled's way.
+/// An intact index stays, because it lets sled notice that the end of `db` is lost.
+fn set_aside_unusable(folder: &Path) -> Result<(), Error> {
+    for path in index_files(folder)? {
+        let position = path.file_name().and_then(|name| name.to_str()?.strip_prefix("snap."));
+        let is_sleds =
+            position.is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok());
+        if !is_sleds || !has_checksum(&path, INDEX_TRAILER_BYTES)? {
+            set_aside(&path)?;
+        }
+    }
+    let conf = folder.join("conf");
+    if conf.exists() && !has_checksum(&conf, CONF_TRAILER_BYTES)? {
+        set_aside(&conf)?;
+    }
+    Ok(())
+}
+
+/// Whether a file has content, followed by a trailer that ends in the CRC-32 of that content.
+fn has_checksum(path: &Path, trailer_bytes: usize) -> Result<bool, Error> {
+    let bytes = fs::read(path).map_err(|error| Error::io(path, error))?;
+    let content = &bytes[..bytes.len().saturating_sub(trailer_bytes)];
+    Ok(!content.is_empty() && bytes.ends_with(&crc32fast::hash(content).to_le_bytes()))
+}
+
+fn set_aside(path: &Path) -> Result<(), Error> {
+    let mut name = OsString::from("unusable-");
+    name.extend(path.file_name());
+    tracing::warn!(
+        target: LOG_TARGET,
+        "{}: the file is corrupted or does not belong here; renaming it to {}. It holds no log \
+         records",
+        path.display(),
+        name.display()
+    );
+    fs::rename(path, path.with_file_name(name)).map_err(|error| Error::io(path, error))
 }
 
 /// Gives the mode of a store to the files that sled has created while it opened the log.
@@ -322,17 +379,19 @@ fn set_modes(folder: &Path) {
 
 fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     let blobs = folder.join("blobs");
-    let mut entries = match fs::read_dir(&blobs) {
+    let entries = match fs::read_dir(&blobs) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(|error| Error::io(&blobs, error))?,
     };
-    match entries.next() {
-        Some(_) => Err(Error::damaged(
-            &blobs,
-            "found unexpected blob files, so some log records may be incomplete",
-        )),
-        None => Ok(()),
+    for entry in entries {
+        let entry = entry.map_err(|error| Error::io(&blobs, error))?;
+        // sled names its blobs by number and ignores other files, but panics on invalid UTF-8.
+        if entry.file_name().to_str().is_none_or(|name| name.parse::<i64>().is_ok()) {
+            let what = "found an unexpected blob file, so some log records may be incomplete";
+            return Err(Error::damaged(&entry.path(), what));
+        }
     }
+    Ok(())
 }
 
 /// Syncs sled's files and evicts them from the page cache, so that reads come from the disk.
@@ -426,7 +485,7 @@ mod tests {
             assert!(!line.contains("corrupted") && !line.contains("replace"), "{line}");
         }
         let error = open_error(folder, "sled panicked", "failed to deserialize data");
-        assert!(matches!(error, Error::Damaged { .. }), "{error}");
+        assert!(matches!(&error, Error::Damaged { path, .. } if path.ends_with("db")), "{error}");
     }
 
     /// Fails if a closed log is named in later error messages of sled.

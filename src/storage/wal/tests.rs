@@ -18,6 +18,7 @@ use crate::test_counts::count;
 
 mod interrupted;
 mod repaired;
+mod sled_files;
 mod sweeps;
 mod torn;
 
@@ -168,7 +169,8 @@ fn above_the_blob_limit_sled_writes_beside_its_log_and_that_is_refused() {
     log.append(1, &[vec![1; SEGMENT_BYTES / 4 + 1]]).expect("written");
     assert!(count() > 0, "above it");
     drop(log);
-    assert!(case.damage().contains("unexpected blob files"));
+    let Err(Error::Damaged { path, what }) = case.open() else { panic!("no damage was found") };
+    assert!(path.is_file() && path.starts_with(&blobs), "{}: {what}", path.display());
 }
 
 #[test]

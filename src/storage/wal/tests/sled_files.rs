@@ -1,0 +1,77 @@
+//! Tests of the files in `log/`, which sled manages.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::{TestStore, flip, gone, slots, state};
+use crate::paxos::Wal;
+
+/// Lists the files in `log/` whose names begin with `prefix`.
+fn files(case: &TestStore, prefix: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(case.file("log")).expect("read").map(|it| it.expect("read"));
+    let entries = entries.filter(|it| it.file_name().to_string_lossy().starts_with(prefix));
+    entries.map(|it| it.path()).collect()
+}
+
+/// Creates a store with six slots, of which sled's index covers the first three.
+fn indexed() -> TestStore {
+    let case = TestStore::with(&slots(0..3));
+    case.commit(&slots(3..6));
+    case
+}
+
+#[track_caller]
+fn assert_intact(case: &TestStore) {
+    assert_eq!(case.open().expect("opens").load().expect("loads"), state(&slots(0..6)));
+}
+
+/// Fails if a file that sled can rebuild condemns the store, or if an intact one is moved aside.
+#[test]
+fn a_corrupted_index_or_configuration_is_rebuilt() {
+    let original = indexed();
+    for prefix in ["snap.", "conf"] {
+        for is_emptied in [true, false] {
+            let case = original.copy();
+            let file = files(&case, prefix).pop().expect("sled has written it");
+            if is_emptied {
+                fs::write(&file, "").expect("emptied");
+            } else {
+                flip(&file, 3, 0);
+            }
+            assert_intact(&case);
+            assert_intact(&case);
+            assert_eq!(files(&case, "unusable-").len(), 1, "{}", file.display());
+        }
+    }
+}
+
+/// Fails if a rebuilt index hides the loss of acknowledged records.
+#[test]
+fn a_loss_is_detected_without_the_index() {
+    let original = indexed();
+    let damage_of = |lose: &dyn Fn(&TestStore)| {
+        let case = original.copy();
+        lose(&case);
+        fs::write(&files(&case, "snap.")[0], "").expect("emptied");
+        case.damage()
+    };
+    let end = damage_of(&|case| case.log().change(gone(5..6)).expect("removed"));
+    assert!(end.contains("the log ends at position 5 instead of 6"), "{end}");
+    let all = damage_of(&|case| fs::write(case.file("log/db"), "").expect("emptied"));
+    assert!(all.contains("the log ends at position 0 instead of 6"), "{all}");
+}
+
+/// Fails if a file that sled cannot have written condemns the store, or is deleted.
+#[test]
+fn stray_files_are_harmless() {
+    let case = indexed();
+    let index = files(&case, "snap.").pop().expect("sled has written it");
+    fs::copy(index, case.file("log/snap.old")).expect("copied");
+    for name in ["blobs/.keep", ".keep", "snap.txt"] {
+        fs::write(case.file("log").join(name), "stray").expect("written");
+    }
+    assert_intact(&case);
+    for name in ["blobs/.keep", ".keep", "unusable-snap.txt", "unusable-snap.old"] {
+        assert!(case.file("log").join(name).exists(), "{name}");
+    }
+}
