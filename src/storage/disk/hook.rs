@@ -87,6 +87,11 @@ impl Registration {
         self.watched.syncs.load(Ordering::Acquire)
     }
 
+    /// The length of the file, whichever name it has now.
+    pub(crate) fn file_bytes(&self) -> io::Result<u64> {
+        Ok(self.watched.file.metadata()?.len())
+    }
+
     /// Syncs the file's data now.
     ///
     /// # Errors

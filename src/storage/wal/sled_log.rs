@@ -9,6 +9,10 @@
 //! - A flush ends within a block, and the next flush rewrites that block. If a crash tears the
 //!   block, sled loses the end of the earlier flush. Each flush therefore ends with a block of
 //!   padding ([`PADDING`]), which may safely be lost.
+//! - sled reuses a segment only after it has moved all pages out of it, even deleted ones, and it
+//!   moves one page for each page that it replaces. Many small commits leave many pages, and large
+//!   commits replace few, so the file would grow without bound. [`SledLog::drive_cleaner`] prevents
+//!   that, and [`SledLog::shrink`] rewrites a file that is already too large.
 //! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
 //!   more. Such files are removed first, under the store's lock.
 //! - sled refuses an intact log if `conf` or its index (`snap.*`) is damaged, although it can
@@ -39,6 +43,7 @@ use std::time::{Duration, Instant};
 use super::device::{BLOCK_BYTES, Sled};
 use super::error::Error;
 use super::journal::Step;
+use crate::storage::disk::space::Space;
 use crate::storage::disk::{hook, mode, sync, verdict};
 
 const LOG_TARGET: &str = "indelible::wal::sled_log";
@@ -53,8 +58,21 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// The maximum time to wait for the lock of a dropped instance.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The key of the padding. No value of the log has this key, since those keys have 8 bytes.
-const PADDING: &[u8] = b"probe";
+/// The tree and the key of the padding. Beside the log's values, each tenth padding would make sled
+/// write the newest values again.
+const PADDING: &[u8] = b"padding";
+
+/// The tree and the key of the writes that drive sled's cleaner.
+const CLEANER: &[u8] = b"cleaner";
+
+/// The file size from which the cleaner needs help. At each multiple, it gets more.
+const CLEANING_BYTES: u64 = 128 << 20;
+
+/// The file size above which a start rewrites the file.
+const SWOLLEN_BYTES: u64 = if cfg!(test) { 64 << 20 } else { 512 << 20 };
+
+/// The folder within the log's folder in which the file is rewritten.
+const REWRITTEN: &str = "rewritten";
 
 /// The bytes after the content of sled's index: the content's length and its checksum.
 const INDEX_TRAILER_BYTES: usize = 12;
@@ -110,6 +128,7 @@ impl SledLog {
         fs::create_dir_all(folder).map_err(io)?;
         // A kill during an earlier start may have left a file on which sled would fail.
         remove_generating(folder)?;
+        remove_rewritten(folder)?;
         refuse_blobs(folder)?;
         let path = folder.join("db");
         let mut options = mode::options();
@@ -154,7 +173,9 @@ impl SledLog {
         &self,
         changes: impl Iterator<Item = (u64, Option<&'v [u8]>)>,
     ) -> Result<(), Error> {
+        let mut bytes = 0;
         for (number, value) in changes {
+            bytes += value.map_or(0, <[u8]>::len);
             // sled sorts keys by their bytes, so only big-endian keys ascend with the numbers.
             let key = number.to_be_bytes();
             let changed = match value {
@@ -163,7 +184,68 @@ impl SledLog {
             };
             changed.map_err(|error| self.error(error))?;
         }
+        self.drive_cleaner(bytes as u64)?;
         self.flush()
+    }
+
+    /// Makes sled move pages out of old segments, in proportion to the `bytes` just written. Every
+    /// tenth overwrite of a key replaces its page, and so moves one other page.
+    fn drive_cleaner(&self, bytes: u64) -> Result<(), Error> {
+        // A small file needs no help. The limit keeps a log that really is large from crawling.
+        let writes_per_kib = (self.file_bytes()? / CLEANING_BYTES).min(3).pow(2);
+        let tree = self.db.open_tree(CLEANER).map_err(|error| self.error(error))?;
+        for _ in 0..(writes_per_kib * bytes).div_ceil(1024) {
+            let value = fastrand::u64(..).to_le_bytes();
+            tree.insert(CLEANER, &value).map_err(|error| self.error(error))?;
+        }
+        Ok(())
+    }
+
+    /// Copies the values to a new file if the present one is far larger than they need. The cleaner
+    /// alone would not do: it needs writes, which a cluster with almost full disks rejects.
+    pub(super) fn shrink(self) -> Result<SledLog, Error> {
+        let file_bytes = self.file_bytes()?;
+        if file_bytes <= SWOLLEN_BYTES {
+            return Ok(self);
+        }
+        let values = self.values()?;
+        let bytes: usize = values.iter().map(|(_, value)| value.len()).sum();
+        // sled writes each value about three times, and reuses segments with a delay.
+        let needed = 4 * (bytes + SEGMENT_BYTES) as u64;
+        if file_bytes <= 2 * needed {
+            return Ok(self);
+        }
+        let folder = self.folder.clone();
+        let path = folder.join("db");
+        let (name, file_mib) = (path.display(), file_bytes >> 20);
+        if Space::of(&folder).is_some_and(|space| space.free < needed) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{name}: the file uses {file_mib} MiB, most of which is obsolete. To shrink it, \
+                 restart the node with at least {} MiB of free space",
+                needed.div_ceil(1 << 20)
+            );
+            return Ok(self);
+        }
+        tracing::info!(target: LOG_TARGET, "{name}: shrinking the file from {file_mib} MiB");
+        drop(self);
+        let rewritten = folder.join(REWRITTEN);
+        let changes = values.iter().map(|(number, value)| (*number, Some(&value[..])));
+        SledLog::open(&rewritten)?.change(changes)?;
+        // Both files hold the same values, and sled can open either without an index. It must never
+        // find the old index beside the new file, so the removal is durable before the rename.
+        for index in index_files(&folder)? {
+            fs::remove_file(&index).map_err(|error| Error::io(&index, error))?;
+        }
+        let io = |error| Error::io(&path, error);
+        sync::folder(&folder).map_err(io)?;
+        fs::rename(rewritten.join("db"), &path).map_err(io)?;
+        sync::folder(&folder).map_err(io)?;
+        SledLog::open(&folder)
+    }
+
+    fn file_bytes(&self) -> Result<u64, Error> {
+        self.registration.file_bytes().map_err(|error| Error::io(&self.folder.join("db"), error))
     }
 
     /// All values with their numbers, ascending.
@@ -171,7 +253,7 @@ impl SledLog {
         let read = || {
             let pairs = self.db.iter().filter_map(|pair| match pair {
                 Ok((key, value)) => {
-                    // This skips the padding, whose key has another length.
+                    // Up to release 0.10.0, the padding is in this tree, with a shorter key.
                     let number = <[u8; 8]>::try_from(&key[..]).ok()?;
                     Some(Ok((u64::from_be_bytes(number), value)))
                 }
@@ -194,7 +276,8 @@ impl SledLog {
         // padding is lost. The value must differ each time: sled skips writes that change nothing.
         let mut padding = vec![0; BLOCK_BYTES];
         fastrand::fill(&mut padding[..8]);
-        self.db.insert(PADDING, padding).map_err(|error| self.error(error))?;
+        let tree = self.db.open_tree(PADDING).map_err(|error| self.error(error))?;
+        tree.insert(PADDING, padding).map_err(|error| self.error(error))?;
         self.db.flush().map(drop).map_err(|error| self.error(error))
     }
 
@@ -327,6 +410,15 @@ fn remove_generating(folder: &Path) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Removes what [`SledLog::shrink`] has left, whether it has finished or not.
+fn remove_rewritten(folder: &Path) -> Result<(), Error> {
+    let path = folder.join(REWRITTEN);
+    match fs::remove_dir_all(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|error| Error::io(&path, error)),
+    }
 }
 
 /// Moves a damaged `conf`, a damaged index and files that only resemble an index out of sled's way.

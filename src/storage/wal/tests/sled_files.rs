@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::{TestStore, flip, gone, slots, state};
+use super::{SEGMENT_BYTES, TestStore, copy_folder, flip, gone, slots, state};
 use crate::paxos::Wal;
 
 /// Lists the files in `log/` whose names begin with `prefix`.
@@ -74,4 +74,58 @@ fn stray_files_are_harmless() {
     for name in ["blobs/.keep", ".keep", "unusable-snap.txt", "unusable-snap.old"] {
         assert!(case.file("log").join(name).exists(), "{name}");
     }
+}
+
+fn file_mib(case: &TestStore) -> u64 {
+    fs::metadata(case.file("log/db")).expect("there").len() >> 20
+}
+
+/// Fails if nothing drives sled's cleaner: the file then grows by two bytes per byte written.
+#[test]
+fn large_commits_after_small_ones_keep_the_file_bounded() {
+    const SMALL: u64 = 30_000;
+    let case = TestStore::fresh();
+    let log = case.log();
+    log.append(0, &vec![vec![1; 150]; SMALL as usize]).expect("written");
+    log.change(gone(0..SMALL)).expect("trimmed");
+    let values = vec![vec![1; 64_000]; 128];
+    for first in (SMALL..).step_by(values.len()).take(50) {
+        log.append(first, &values).expect("written");
+        log.change(gone(first - 128..first)).expect("trimmed");
+        assert!(file_mib(&case) < 512, "at value {first}");
+    }
+}
+
+/// Creates a store with six slots in a large file. A foreign tree keeps sled from shrinking it.
+fn swollen() -> TestStore {
+    let case = indexed();
+    let config = sled::Config::new().path(case.file("log")).segment_size(SEGMENT_BYTES);
+    let db = config.flush_every_ms(None).open().expect("opens");
+    let tree = db.open_tree("obsolete").expect("a tree");
+    for key in 0..1100_u32 {
+        tree.insert(key.to_be_bytes(), vec![1; 64_000]).expect("written");
+    }
+    db.flush().expect("flushed");
+    case
+}
+
+/// Fails if a start leaves a swollen file as it is, if the new file lacks a value or later commits,
+/// or if a crash during an earlier attempt leaves anything that is used.
+#[test]
+fn a_swollen_file_shrinks_at_the_start() {
+    let case = swollen();
+    copy_folder(&TestStore::with(&slots(0..9)).file("log"), &case.file("log/rewritten"));
+    case.commit(&slots(6..7));
+    assert!(file_mib(&case) <= 8, "{} MiB", file_mib(&case));
+    assert!(!case.file("log/rewritten").exists());
+    assert_eq!(case.open().expect("opens").load().expect("loads"), state(&slots(0..7)));
+}
+
+/// Fails if the evidence in a corrupted log is destroyed by a rewrite.
+#[test]
+fn a_swollen_file_with_a_loss_is_refused_and_kept() {
+    let case = swollen();
+    case.log().change(gone(5..6)).expect("removed");
+    assert!(case.damage().contains("acknowledged writes are missing"));
+    assert!(file_mib(&case) > 64);
 }
