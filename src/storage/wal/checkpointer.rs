@@ -1,6 +1,7 @@
-//! The thread that moves log values from the tail file to sled. No other thread uses an open sled.
+//! The thread that moves log values from the tail file to sled. One thread at a time uses sled.
 
 use std::mem;
+use std::sync::Arc;
 
 use super::device::{Sled, Worker};
 use super::error::Error;
@@ -10,13 +11,20 @@ use super::tail::Preallocation;
 /// The handle of the checkpointer thread, which runs one [`Step`] at a time and ends on drop.
 #[derive(Debug)]
 pub(super) struct Checkpointer {
+    sled: Arc<dyn Sled>,
     worker: Box<dyn Worker>,
     is_busy: bool,
 }
 
 impl Checkpointer {
-    pub(super) fn new(worker: Box<dyn Worker>) -> Checkpointer {
-        Checkpointer { worker, is_busy: false }
+    pub(super) fn new(sled: Arc<dyn Sled>, worker: Box<dyn Worker>) -> Checkpointer {
+        Checkpointer { sled, worker, is_busy: false }
+    }
+
+    /// Waits for the previous step, and runs `step` on this thread, which saves two thread switches.
+    pub(super) fn run_here(&mut self, step: &Step) -> Result<(), Error> {
+        self.wait()?;
+        run(self.sled.as_ref(), step)
     }
 
     /// Waits for the previous step, and starts `step` in the background.
@@ -42,7 +50,7 @@ impl Checkpointer {
     }
 }
 
-/// Runs a step on the checkpointer thread: applies its changes to sled, then preallocates.
+/// Runs a step: applies its changes to sled, then preallocates.
 pub(super) fn run(sled: &dyn Sled, step: &Step) -> Result<(), Error> {
     // Even without changes, `apply` would write padding and sync it.
     if step.changes().next().is_some() {

@@ -55,7 +55,7 @@ pub(super) trait Device: Debug + Send {
     fn random(&self) -> u64;
 
     /// Starts the thread that calls [`checkpointer::run`].
-    fn start_worker(&self, sled: Box<dyn Sled>) -> io::Result<Box<dyn Worker>>;
+    fn start_worker(&self, sled: Arc<dyn Sled>) -> io::Result<Box<dyn Worker>>;
 }
 
 /// An open descriptor of the tail file.
@@ -70,7 +70,7 @@ pub(super) trait TailFile: Debug + Send + Sync {
 }
 
 /// The part of the log that is in sled.
-pub(super) trait Sled: Debug + Send {
+pub(super) trait Sled: Debug + Send + Sync {
     /// Makes the changes of a step durable. After a crash, some prefix of the changes survives.
     fn apply(&self, step: &Step) -> Result<(), Error>;
 }
@@ -167,7 +167,7 @@ impl Device for OsDevice {
         fastrand::u64(..)
     }
 
-    fn start_worker(&self, sled: Box<dyn Sled>) -> io::Result<Box<dyn Worker>> {
+    fn start_worker(&self, sled: Arc<dyn Sled>) -> io::Result<Box<dyn Worker>> {
         let (steps, inbox) = mpsc::channel::<Step>();
         let (outbox, outcomes) = mpsc::channel();
         let handle = std::thread::Builder::new().name("log".to_owned()).spawn(move || {

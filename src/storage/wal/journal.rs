@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::checkpointer::Checkpointer;
 use super::device::{Device, Sled};
@@ -150,8 +151,9 @@ impl<V> LoadedLog<V> {
         if !torn.is_empty() && last.is_some() {
             return Err(Error::damaged(path, "found an incomplete commit in the write-ahead log"));
         }
-        let mut sled =
-            Checkpointer::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
+        let sled = Arc::<dyn Sled>::from(sled);
+        let worker = device.start_worker(Arc::clone(&sled));
+        let mut sled = Checkpointer::new(sled, worker.map_err(|error| Error::io(path, error))?);
         let signpost = fills.front().copied();
         // The ignored keys would become valid when the signpost moves. The highest key goes first:
         // another crash then leaves a shorter torn commit, and no gap, which counts as damage.
@@ -206,8 +208,7 @@ impl Journal {
         // The values ascend, so that a crash leaves an incomplete last commit, and never a gap.
         let values = (commit.first..).zip(commit.values.into_iter().map(Some)).collect();
         let step = Step { values, ..self.next_step(None, Vec::new())? };
-        self.sled.begin(step)?;
-        self.sled.wait()
+        self.sled.run_here(&step)
     }
 
     fn append_to_tail(&mut self, commit: EncodedCommit) -> Result<(), Error> {

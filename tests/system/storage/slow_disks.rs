@@ -18,11 +18,12 @@ use crate::support::{TIMEOUT, TestCluster, data, options, test_if, until};
 pub(crate) fn tests() -> Vec<Trial> {
     let gcc = &[Need::Program("gcc")];
     vec![
-        test_if(
-            "storage::slow_disks::followers_decide_without_the_leaders_disk",
-            gcc,
-            hanging_leader,
-        ),
+        test_if("storage::slow_disks::followers_decide_without_the_leaders_disk", gcc, || {
+            hanging_leader(&[])
+        }),
+        test_if("storage::slow_disks::followers_decide_without_the_leaders_sled", gcc, || {
+            hanging_leader(&["--commit=sled"])
+        }),
         test_if("storage::slow_disks::a_leader_with_a_slow_disk_hands_over", gcc, slow_leader),
         test_if("storage::slow_disks::slow_disks_elect_a_leader", gcc, election),
         test_if("storage::slow_disks::a_vote_waits_for_its_fsync", gcc, hanging_followers),
@@ -40,11 +41,12 @@ struct Faulty {
 
 impl Faulty {
     /// Starts the nodes, and makes node 0 the leader.
-    async fn start(election: Duration) -> Result<Faulty, Failed> {
+    async fn start(election: Duration, flags: &[&str]) -> Result<Faulty, Failed> {
         let faults = data()?;
         let enter = preloading(&faults)?;
         let mut cluster =
             TestCluster::wrapped(options(3), enter, |cluster| Cluster { election, ..cluster })?;
+        cluster.set_flags(flags);
         cluster.expect_faults();
         cluster.up_led_by_first().await?;
         let client = Client::connect(cluster.cluster());
@@ -65,9 +67,9 @@ impl Faulty {
 }
 
 /// Fails if the event loop waits for a commit, or if the leader's vote counts before it is durable.
-async fn hanging_leader() -> Result<(), Failed> {
+async fn hanging_leader(flags: &[&str]) -> Result<(), Failed> {
     // This long timeout rules out elections and handovers, and a hanging node is not declared dead.
-    let mut faulty = Faulty::start(Duration::from_secs(20)).await?;
+    let mut faulty = Faulty::start(Duration::from_secs(20), flags).await?;
     // Promises and new peers are barriers, and a node would wait for their commits.
     until("the leader knows both followers", async || {
         Ok(faulty.cluster.status(LEADER).await.is_some_and(|status| status.stores.len() >= 2))
@@ -87,7 +89,7 @@ async fn hanging_leader() -> Result<(), Failed> {
 
 /// Fails if a follower votes without an fsync. `master::commit` checks `--commit sled`.
 async fn hanging_followers() -> Result<(), Failed> {
-    let faulty = Faulty::start(Duration::from_secs(5)).await?;
+    let faulty = Faulty::start(Duration::from_secs(5), &[]).await?;
     faulty.inject(NodeId(1), "hang")?;
     faulty.inject(NodeId(2), "hang")?;
     assert!(faulty.write(Duration::from_secs(1)).await.is_err(), "only one disk has it");
@@ -101,7 +103,7 @@ async fn hanging_followers() -> Result<(), Failed> {
 async fn slow_leader() -> Result<(), Failed> {
     // A disk counts as slow only if it takes several times as long as a decision. The delay must
     // therefore dwarf the followers' latency on a busy machine, yet stay below the election timeout.
-    let mut faulty = Faulty::start(Duration::from_secs(3)).await?;
+    let mut faulty = Faulty::start(Duration::from_secs(3), &[]).await?;
     faulty.inject(LEADER, "very-slow")?;
     until("another node leads", async || {
         faulty.write(TIMEOUT).await?;
@@ -113,7 +115,7 @@ async fn slow_leader() -> Result<(), Failed> {
 
 /// Fails if a campaign ends before the four syncs of its two promises, which take 600 ms here.
 async fn election() -> Result<(), Failed> {
-    let mut faulty = Faulty::start(Duration::from_millis(400)).await?;
+    let mut faulty = Faulty::start(Duration::from_millis(400), &[]).await?;
     for node in (0..3).map(NodeId) {
         faulty.inject(node, "slow")?;
     }

@@ -349,7 +349,7 @@ impl Device for Machine {
         self.state().rng.u64(..)
     }
 
-    fn start_worker(&self, _own_model: Box<dyn Sled>) -> io::Result<Box<dyn Worker>> {
+    fn start_worker(&self, _own_model: Arc<dyn Sled>) -> io::Result<Box<dyn Worker>> {
         Ok(Box::new(Scheduled(self.clone())))
     }
 }
