@@ -62,6 +62,10 @@ fn newest<E>(
 ) -> Result<(Archive, Option<Opened>), Error<E>> {
     let newest = files.newest()?;
     let mut archive = archive_on(files.archive);
+    // A witness applies nothing, so only its copy names the switch, which a repair needs.
+    if let Some(copy) = &newest {
+        archive.set_hash_switch(copy.head.hash_switch());
+    }
     let extent = newest.as_ref().map_or(Extent::default(), |copy| copy.head.archive);
     let is_needed = newest.as_ref().is_some_and(|copy| copy.head.applied >= state.trimmed());
     let base = newest.as_ref().map_or(Extent::default(), |copy| copy.head.base());

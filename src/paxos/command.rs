@@ -62,6 +62,9 @@ pub enum Command {
     SetTime(u64),
     /// Records how much time has really passed, for all that expires.
     TimeCheck(TimeCheck),
+    /// Like `RequestAfter`, and switches the cluster's hashes to XXH3 from this slot on, unless an
+    /// earlier slot has done so. The switch thus needs no slot of its own.
+    SwitchHash(Vec<ClientId>, Request),
 }
 
 impl Command {
@@ -69,7 +72,9 @@ impl Command {
     #[must_use]
     pub fn request(&self) -> Option<&Request> {
         match self {
-            Command::Request(request) | Command::RequestAfter(_, request) => Some(request),
+            Command::Request(request)
+            | Command::RequestAfter(_, request)
+            | Command::SwitchHash(_, request) => Some(request),
             Command::Noop
             | Command::End(_)
             | Command::Wake(_)
@@ -81,13 +86,20 @@ impl Command {
         }
     }
 
+    /// Whether this command carries the switch of the hash function.
+    pub(crate) fn switches_hash(&self) -> bool {
+        matches!(self, Command::SwitchHash(..))
+    }
+
     /// The time to which this command advances log time, if it has a timestamp.
     pub(crate) fn time_ms(&self) -> Option<u64> {
         match self {
             Command::Wake(time_ms) | Command::TimeCheck(TimeCheck { time_ms, .. }) => {
                 Some(*time_ms)
             }
-            Command::Request(request) | Command::RequestAfter(_, request) => Some(request.time_ms),
+            Command::Request(request)
+            | Command::RequestAfter(_, request)
+            | Command::SwitchHash(_, request) => Some(request.time_ms),
             Command::Noop
             | Command::End(_)
             | Command::SetTime(_)
@@ -126,7 +138,7 @@ impl Command {
                 FIXED_BYTES + self.retain_order().map_or(0, Retain::variable_bytes)
             }
             Command::Request(request) => FIXED_BYTES + request.body.len(),
-            Command::RequestAfter(left, request) => {
+            Command::RequestAfter(left, request) | Command::SwitchHash(left, request) => {
                 FIXED_BYTES + size_of_val(left.as_slice()) + request.body.len()
             }
             Command::Members(members) => {
@@ -168,6 +180,10 @@ impl fmt::Display for Command {
             Command::RequestAfter(left, request) => {
                 let Request { client, number, .. } = request;
                 write!(f, "{client}#{number} after {} left", left.len())
+            }
+            Command::SwitchHash(left, request) => {
+                let Request { client, number, .. } = request;
+                write!(f, "{client}#{number} after {} left, with the hash switch", left.len())
             }
             Command::Members(members) => write!(f, "members {members}"),
             Command::Activate(version) => write!(f, "activate version {version}"),

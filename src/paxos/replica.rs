@@ -91,6 +91,9 @@ pub enum Input {
     Change(Members),
     /// A peer or the operator reports that these members decide all slots from the given one on.
     Members(Slot, Members),
+    /// The leader switches the hash function together with the next request that it proposes.
+    /// Every member must support [`Command::SwitchHash`].
+    SwitchHash,
 }
 
 /// One node's consensus state machine: acceptor, learner, and possibly candidate or leader.
@@ -195,6 +198,11 @@ impl Replica {
             Input::Left(client) => {
                 if let Some(intake) = self.leadership.intake_mut() {
                     intake.record_left(client);
+                }
+            }
+            Input::SwitchHash => {
+                if let Some(intake) = self.leadership.intake_mut() {
+                    intake.switch_hash();
                 }
             }
         }

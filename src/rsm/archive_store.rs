@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::hash::Rolling;
+use super::hash::{HashFunction, HashSwitch, Rolling};
 use super::repair::Repairer;
 use super::snapshot_bytes::{SnapshotBytes, Spool, WriteSnapshot};
 use crate::paxos::{Command, Slot};
@@ -225,7 +225,7 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
             "cannot skip to slot {}: this `ArchiveStore` does not support truncation",
             base.end
         );
-        Err(ArchiveError::io(Path::new("archive"), io::Error::new(io::ErrorKind::Unsupported, why)))
+        Err(ArchiveError::unsupported(&why))
     }
 
     /// Checks that the store reaches back to the end of `base`, without reading entries.
@@ -237,6 +237,18 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     fn check_base(&self, _base: Extent) -> Result<(), ArchiveError> {
         Ok(())
     }
+
+    /// The last value of [`set_hash_switch`](ArchiveStore::set_hash_switch). `None`, the default,
+    /// means that this store hashes only with [`Extent::then`], so its cluster never switches.
+    #[doc(hidden)]
+    fn hash_switch(&self) -> Option<HashSwitch> {
+        None
+    }
+
+    /// Sets the slot from which entries are hashed with XXH3, before any such entry is appended or
+    /// repaired. The store need not remember the slot across a restart.
+    #[doc(hidden)]
+    fn set_hash_switch(&mut self, _switch: HashSwitch) {}
 
     /// Whether this store implements [`spill`](ArchiveStore::spill), which any clone may call.
     #[doc(hidden)]
@@ -286,10 +298,11 @@ pub(crate) fn prefix_by_pages(
     from: Extent,
     test: PrefixTest<'_>,
 ) -> Result<Extent, ArchiveError> {
+    let switch = store.hash_switch().unwrap_or_default();
     let mut found = from;
     loop {
         let page = store.page(found.end, 1 << 20)?;
-        found = found.and_while(&page, test);
+        found = found.and_while(switch, &page, test);
         // An empty page is the end of the archive. A page that was not taken whole has an entry
         // that fails the test.
         if page.last().is_none_or(|(slot, _)| slot.next() != found.end) {
@@ -393,6 +406,11 @@ impl ArchiveError {
         ArchiveError::Damaged { path: path.to_owned(), what: what.into() }
     }
 
+    /// Makes the error for something that a custom store cannot do.
+    pub(crate) fn unsupported(why: &str) -> ArchiveError {
+        ArchiveError::io(Path::new("archive"), io::Error::new(io::ErrorKind::Unsupported, why))
+    }
+
     /// Makes the error for a snapshot that has no file yet.
     pub(crate) fn of_snapshot(source: io::Error) -> ArchiveError {
         ArchiveError::io(Path::new("snapshots"), source)
@@ -438,31 +456,26 @@ impl Default for Extent {
 }
 
 impl Extent {
-    /// Returns the extent after one more entry.
+    /// Returns the extent after one more entry, with the FNV-1a hash that a cluster with a custom
+    /// [`ArchiveStore`] uses.
     ///
     /// # Panics
     ///
     /// If `slot` is not above the slots of all earlier entries.
     #[must_use]
     pub fn then(self, slot: Slot, body: &[u8]) -> Extent {
-        self.then_beside(slot, body, &mut Rolling::default(), &[])
+        self.then_using(HashFunction::Fnv, slot, body)
     }
 
-    /// Like [`then`](Extent::then), and also adds `others` to the hash `other` in the same pass.
-    pub(super) fn then_beside(
-        self,
-        slot: Slot,
-        body: &[u8],
-        other: &mut Rolling,
-        others: &[u8],
-    ) -> Extent {
+    /// Like [`then`](Extent::then), with this hash function.
+    pub(crate) fn then_using(self, function: HashFunction, slot: Slot, body: &[u8]) -> Extent {
         assert!(self.end <= slot, "the archive grows in slot order");
         let length = body.len() as u64;
-        let mut hash = Rolling::from_value(self.hash);
+        let mut hash = Rolling::from_value(self.hash).using(function);
         // With the slot and the length, the same bytes in other entries give another hash.
         hash.mix(&slot.0.to_le_bytes());
         hash.mix(&length.to_le_bytes());
-        hash.mix_beside(body, other, others);
+        hash.mix(body);
         Extent {
             end: slot.next(),
             entries: self.entries + 1,
@@ -477,20 +490,25 @@ impl Extent {
     }
 
     /// Returns the extent after these entries, up to the first that fails the test.
-    pub(crate) fn and_while(mut self, entries: &[(Slot, Bytes)], test: PrefixTest<'_>) -> Extent {
+    pub(crate) fn and_while(
+        mut self,
+        switch: HashSwitch,
+        entries: &[(Slot, Bytes)],
+        test: PrefixTest<'_>,
+    ) -> Extent {
         for (slot, body) in entries {
             if !test(self, *slot) {
                 break;
             }
-            self = self.then(*slot, body);
+            self = self.then_using(switch.function(*slot), *slot, body);
         }
         self
     }
 
     /// Returns the extent after these entries.
     #[must_use]
-    pub(crate) fn and_all(self, entries: &[(Slot, Bytes)]) -> Extent {
-        entries.iter().fold(self, |extent, (slot, body)| extent.then(*slot, body))
+    pub(crate) fn and_all(self, switch: HashSwitch, entries: &[(Slot, Bytes)]) -> Extent {
+        self.and_while(switch, entries, &|_, _| true)
     }
 }
 

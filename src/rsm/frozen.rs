@@ -146,12 +146,13 @@ impl FrozenCheckpoint {
         let mut hash = self.hash;
         // The hash of a snapshot begins with its length, which for a view takes a pass of its own.
         hash.mix(&length(&*state)?.to_le_bytes());
+        let mut stream = hash.stream();
         let mut hasher = Pieces(|piece: &[u8]| {
-            hash.mix(piece);
+            stream.add(piece);
             Ok(())
         });
         write(&*state, &mut hasher)?;
-        self.digest.get_or_init(|| digest(self.slot, hash, self.archive));
+        self.digest.get_or_init(|| digest(self.slot, stream.hash(), self.archive));
         Ok(())
     }
 

@@ -1,55 +1,143 @@
-//! A rolling hash: FNV-1a, 64 bits.
+//! The 64-bit hashes of the replicated state, which detect accidents and not attacks.
 //!
-//! The hash detects accidents, not attacks. The function never changes and is the same on every
-//! machine, because people compare hashes by eye.
+//! A cluster begins with FNV-1a, and changes to the much faster XXH3 in a slot that the log
+//! decides: the [`HashSwitch`]. Neither function ever changes, because the hashes are stored, and
+//! members of different releases compare them.
+//!
+//! Invariant: the function follows from stored or decided data, and never from a node's program.
+//!
+//! | hash of | function named by |
+//! |---|---|
+//! | commands, replies and checkpoints | the switch in the executor's state |
+//! | archive entries | the same switch; in a file, the header of the segment |
+//! | an encoded snapshot | the first bytes of that snapshot |
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+use crate::paxos::Slot;
 
 const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// The hash of all bytes added.
+/// A hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rolling(u64);
+pub(crate) enum HashFunction {
+    Fnv,
+    Xxh3,
+}
+
+/// The first slot that is hashed with XXH3, if a cluster has switched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HashSwitch(Option<Slot>);
+
+/// A chain of hashes, in which each input is seeded with the hash of all earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rolling {
+    function: HashFunction,
+    value: u64,
+}
+
+/// One input of a [`Rolling`] hash that arrives in pieces. Their sizes do not affect the result.
+#[derive(Clone)]
+pub(crate) enum Streaming {
+    Fnv(Rolling),
+    Xxh3(Box<Xxh3>),
+}
+
+impl HashSwitch {
+    /// No switch: all slots use FNV-1a.
+    pub(crate) const NONE: HashSwitch = HashSwitch(None);
+
+    pub(crate) const fn at(slot: Slot) -> HashSwitch {
+        HashSwitch(Some(slot))
+    }
+
+    pub(crate) fn has_happened(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The function for the command and the archive entry of a slot.
+    pub(crate) fn function(self, slot: Slot) -> HashFunction {
+        match self.0 {
+            Some(first) if first <= slot => HashFunction::Xxh3,
+            Some(_) | None => HashFunction::Fnv,
+        }
+    }
+}
 
 impl Default for Rolling {
-    /// The hash of no bytes.
+    /// The FNV-1a hash of no bytes.
     fn default() -> Rolling {
-        Rolling(BASIS)
+        Rolling::from_value(BASIS)
     }
 }
 
 impl Rolling {
-    /// Continues from a stored hash.
+    /// Continues from a stored hash, with FNV-1a.
     #[must_use]
     pub fn from_value(value: u64) -> Rolling {
-        Rolling(value)
+        Rolling { function: HashFunction::Fnv, value }
     }
 
-    /// Adds bytes to the hash.
+    /// Continues with this function.
+    #[must_use]
+    pub(crate) fn using(self, function: HashFunction) -> Rolling {
+        Rolling { function, ..self }
+    }
+
+    /// Adds an input to the hash. With XXH3, two inputs differ from their concatenation, so bytes
+    /// that may be split anywhere need a [`stream`](Rolling::stream).
     pub fn mix(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(PRIME);
+        match self.function {
+            HashFunction::Fnv => {
+                for byte in bytes {
+                    self.value = (self.value ^ u64::from(*byte)).wrapping_mul(PRIME);
+                }
+            }
+            HashFunction::Xxh3 => self.value = xxh3_64_with_seed(bytes, self.value),
         }
     }
 
-    /// Adds `bytes` to this hash and `others` to `other` in one loop. The second hash is nearly
-    /// free, because the processor runs the two independent dependency chains in parallel.
-    pub(crate) fn mix_beside(&mut self, bytes: &[u8], other: &mut Rolling, others: &[u8]) {
-        let (mut one, mut two) = (self.0, other.0);
-        for (first, second) in bytes.iter().zip(others) {
-            one = (one ^ u64::from(*first)).wrapping_mul(PRIME);
-            two = (two ^ u64::from(*second)).wrapping_mul(PRIME);
+    /// Like [`mix`](Rolling::mix), for an input that arrives in pieces.
+    pub(crate) fn stream(self) -> Streaming {
+        match self.function {
+            HashFunction::Fnv => Streaming::Fnv(self),
+            HashFunction::Xxh3 => Streaming::Xxh3(Box::new(Xxh3::with_seed(self.value))),
         }
-        (self.0, other.0) = (one, two);
-        // The loop has ended with the shorter input, so the longer one has a rest.
-        let both = bytes.len().min(others.len());
-        self.mix(&bytes[both..]);
-        other.mix(&others[both..]);
     }
 
     /// The hash as a number.
     #[must_use]
     pub fn value(self) -> u64 {
-        self.0
+        self.value
+    }
+}
+
+impl Streaming {
+    pub(crate) fn add(&mut self, piece: &[u8]) {
+        match self {
+            Streaming::Fnv(hash) => hash.mix(piece),
+            Streaming::Xxh3(hasher) => hasher.update(piece),
+        }
+    }
+
+    /// The hash after the pieces so far.
+    pub(crate) fn hash(&self) -> Rolling {
+        match self {
+            Streaming::Fnv(hash) => *hash,
+            Streaming::Xxh3(hasher) => {
+                Rolling { function: HashFunction::Xxh3, value: hasher.digest() }
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Streaming {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Streaming").field(&self.hash()).finish()
     }
 }
 
@@ -57,31 +145,40 @@ impl Rolling {
 mod tests {
     use super::*;
 
+    fn mixed(mut hash: Rolling, bytes: &[u8]) -> Rolling {
+        hash.mix(bytes);
+        hash
+    }
+
     /// Checks the hash against the published test vectors of FNV-1a.
     #[test]
     fn it_is_fnv_1a() {
-        let hash = |bytes: &[u8]| {
-            let mut hash = Rolling::default();
-            hash.mix(bytes);
-            hash.value()
-        };
+        let hash = |bytes: &[u8]| mixed(Rolling::default(), bytes).value();
         assert_eq!(hash(b""), 0xcbf2_9ce4_8422_2325);
         assert_eq!(hash(b"a"), 0xaf63_dc4c_8601_ec8c);
         assert_eq!(hash(b"foobar"), 0x8594_4171_f739_67e8);
-        let mut rest = Rolling::from_value(hash(b"foo"));
-        rest.mix(b"bar");
-        assert_eq!(rest.value(), hash(b"foobar"));
+        assert_eq!(mixed(Rolling::from_value(hash(b"foo")), b"bar").value(), hash(b"foobar"));
     }
 
-    /// Fails if the rest of the longer input is left out.
+    /// Fails if the function is not XXH3, or if it forgets the earlier inputs.
     #[test]
-    fn two_chains_in_one_loop_keep_their_values() {
-        for inputs in [[&b"foobar"[..], b"a"], [b"a", b"foobar"], [b"", b"a"], [b"ab", b"cd"]] {
-            let mut apart = [Rolling::from_value(1), Rolling::from_value(2)];
-            let [mut one, mut two] = apart;
-            one.mix_beside(inputs[0], &mut two, inputs[1]);
-            apart.iter_mut().zip(inputs).for_each(|(hash, bytes)| hash.mix(bytes));
-            assert_eq!([one, two], apart);
+    fn xxh3_is_seeded_with_the_earlier_hash() {
+        let hash = |seed| mixed(Rolling::from_value(seed).using(HashFunction::Xxh3), b"").value();
+        assert_eq!(hash(0), 0x2d06_8005_38d3_94c2);
+        assert_ne!(hash(1), hash(0));
+    }
+
+    /// Fails if the hash of a stream depends on the sizes of its pieces.
+    #[test]
+    fn a_stream_equals_one_input() {
+        let bytes: Vec<u8> = (0..3000).map(|at: u32| (at % 251) as u8).collect();
+        for function in [HashFunction::Fnv, HashFunction::Xxh3] {
+            let start = Rolling::from_value(7).using(function);
+            for (length, piece) in [(0, 1), (9, 2), (240, 7), (241, 240), (3000, 1), (3000, 999)] {
+                let mut stream = start.stream();
+                bytes[..length].chunks(piece).for_each(|piece| stream.add(piece));
+                assert_eq!(stream.hash(), mixed(start, &bytes[..length]), "{length} by {piece}");
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::archive_store::{ArchiveError, Extent};
+use super::hash::HashSwitch;
 use crate::paxos::Slot;
 
 /// The most history that one repair covers. Only the hash at its end verifies any of it, so all of
@@ -43,6 +44,8 @@ pub(crate) struct Damage {
     pub(crate) from: Extent,
     /// The extent of the archive after this part.
     pub(crate) to: Extent,
+    /// The switch of the hash function, which may lie within this part.
+    pub(crate) hash_switch: HashSwitch,
     /// The entries that are left, up to [`REPAIR_BYTES_MAX`].
     pub(crate) left: Salvage,
     /// The file, and what is wrong with it.
@@ -122,7 +125,7 @@ impl Damage {
         let mut entries = BTreeMap::from_iter(self.left.entries.iter().cloned());
         entries.extend(copies.into_iter().filter(|(slot, _)| self.slots().contains(slot)));
         let entries = Vec::from_iter(entries);
-        (self.from.and_all(&entries) == self.to).then_some(entries)
+        (self.from.and_all(self.hash_switch, &entries) == self.to).then_some(entries)
     }
 }
 
@@ -142,7 +145,9 @@ mod tests {
         let whole = [entry(3, "a"), entry(5, "b"), entry(8, "c")];
         let entries = vec![entry(3, "a"), entry(8, "c")];
         let left = Salvage { entries, ..Salvage::default() };
-        let damage = Damage { from, to: from.and_all(&whole), left, what: String::new() };
+        let hash_switch = HashSwitch::at(Slot(5));
+        let to = from.and_all(hash_switch, &whole);
+        let damage = Damage { from, to, hash_switch, left, what: String::new() };
         let complete = |copies: &[(Slot, Bytes)]| damage.complete(copies.to_vec());
         assert_eq!(complete(&[entry(1, "x"), entry(5, "b"), entry(9, "x")]), Some(whole.to_vec()));
         assert_eq!(complete(&[]), None);

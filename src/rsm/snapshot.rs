@@ -8,7 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::archive_store::Extent;
-use super::state::ExecutorState;
+use super::hash::{HashFunction, HashSwitch, Rolling, Streaming};
+use super::state::{ExecutorState, HASH_MARKER};
 use super::versions::Activations;
 use crate::paxos::{Digest, RetentionPolicy, Slot};
 
@@ -32,7 +33,29 @@ pub struct Snapshot {
     pub machine: Bytes,
 }
 
+/// Hashes an encoded snapshot that arrives in pieces of any size. The first bytes show whether the
+/// snapshot is from after the hash switch, and so select the function.
+#[derive(Clone, Debug)]
+pub(crate) enum SnapshotHasher {
+    /// The bytes so far, which are fewer than [`START_BYTES`].
+    Start(Vec<u8>),
+    Rest(Streaming),
+}
+
+/// The offset of the field `checkpoint`, whose first byte says whether a digest follows.
+const CHECKPOINT_OFFSET: usize = 3 * 8;
+const DIGEST_BYTES: usize = 2 * 8;
+const EXTENT_BYTES: usize = 4 * 8;
+
+/// The number of bytes that always include the first number of the field `sessions`.
+const START_BYTES: usize = CHECKPOINT_OFFSET + 1 + DIGEST_BYTES + EXTENT_BYTES + 8;
+
 impl Snapshot {
+    /// The slot in which the cluster has switched its hash function, if this snapshot includes it.
+    pub(crate) fn hash_switch(&self) -> HashSwitch {
+        self.sessions.hash_switch
+    }
+
     /// The active version of the service.
     pub(crate) fn version(&self) -> u32 {
         self.sessions.activations.active()
@@ -75,4 +98,46 @@ impl Snapshot {
     pub(crate) fn mark_restored(&mut self, may_be_ahead: bool) {
         self.sessions.retention.mark_restored(may_be_ahead);
     }
+}
+
+impl Default for SnapshotHasher {
+    fn default() -> SnapshotHasher {
+        SnapshotHasher::Start(Vec::new())
+    }
+}
+
+impl SnapshotHasher {
+    pub(crate) fn add(&mut self, piece: &[u8]) {
+        match self {
+            SnapshotHasher::Start(start) => {
+                let (missing, rest) = piece.split_at(piece.len().min(START_BYTES - start.len()));
+                start.extend_from_slice(missing);
+                if start.len() == START_BYTES {
+                    let mut stream = begin_stream(start);
+                    stream.add(rest);
+                    *self = SnapshotHasher::Rest(stream);
+                }
+            }
+            SnapshotHasher::Rest(stream) => stream.add(piece),
+        }
+    }
+
+    /// The hash of the bytes so far.
+    pub(crate) fn value(&self) -> u64 {
+        match self {
+            SnapshotHasher::Start(start) => begin_stream(start).hash().value(),
+            SnapshotHasher::Rest(stream) => stream.hash().value(),
+        }
+    }
+}
+
+/// Hashes the start of a snapshot with the function that it names.
+fn begin_stream(start: &[u8]) -> Streaming {
+    let digest_bytes = if start.get(CHECKPOINT_OFFSET) == Some(&1) { DIGEST_BYTES } else { 0 };
+    let sessions = start.get(CHECKPOINT_OFFSET + 1 + digest_bytes + EXTENT_BYTES..);
+    let has_switched = sessions.is_some_and(|bytes| bytes.starts_with(&HASH_MARKER.to_le_bytes()));
+    let function = if has_switched { HashFunction::Xxh3 } else { HashFunction::Fnv };
+    let mut stream = Rolling::default().using(function).stream();
+    stream.add(start);
+    stream
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::archive_store::ArchiveError;
-use super::hash::Rolling;
+use super::snapshot::SnapshotHasher;
 
 /// A function that writes an encoded snapshot to a stream.
 pub type WriteSnapshot<'a> = dyn FnMut(&mut dyn io::Write) -> io::Result<()> + 'a;
@@ -50,7 +50,7 @@ pub struct Spool {
     file: Option<Arc<dyn Scratch>>,
     memory: Vec<u8>,
     length: u64,
-    hash: Rolling,
+    hash: SnapshotHasher,
     /// The number of bytes that an earlier process has left in the file. They count as arrived once
     /// [`resume`](Spool::resume) has hashed them.
     inherited: u64,
@@ -153,7 +153,7 @@ impl Spool {
             // The file was never synced, so its bytes are read back for the hash that checks the
             // whole snapshot. One piece for each call keeps a large file from blocking the node.
             let length = (self.inherited - self.length).min(PIECE_BYTES as u64);
-            self.hash.mix(&file.read_at(self.length, length as usize)?);
+            self.hash.add(&file.read_at(self.length, length as usize)?);
             self.length += length;
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Spool {
     pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         // The hash depends on the order, and the write would overwrite inherited bytes.
         assert!(!self.is_resuming(), "new bytes follow the inherited ones");
-        self.hash.mix(bytes);
+        self.hash.add(bytes);
         match &self.file {
             Some(file) => file.write_at(bytes, self.length)?,
             None => self.memory.extend_from_slice(bytes),

@@ -46,7 +46,9 @@ pub(super) fn command(command: &Command) -> String {
         Command::End(client) => format!("end of {}", letter(*client)),
         Command::Wake(time_ms) => format!("wake at {time_ms}"),
         Command::Request(request) => name(request),
-        Command::RequestAfter(left, request) => {
+        // The switch has no part in what a replay explains.
+        Command::SwitchHash(left, request) if left.is_empty() => name(request),
+        Command::RequestAfter(left, request) | Command::SwitchHash(left, request) => {
             let left: String = left.iter().copied().map(letter).collect();
             format!("{} after {left} left", name(request))
         }
@@ -243,6 +245,7 @@ pub(super) fn inputs(node: NodeId, inputs: &[Input]) -> String {
             Input::Install(below) => format!("install         below {below}"),
             Input::Hold(below) => format!("hold            below {below}"),
             Input::Transfer(to, body) => format!("transfer        {} bytes to {to}", body.len()),
+            Input::SwitchHash => "switch hash".to_owned(),
             Input::Left(client) => format!("left            {}", letter(*client)),
             Input::Handover(successor) => format!("handover        to {successor}"),
             Input::Change(members) => format!("change          to {members}"),

@@ -241,6 +241,14 @@ fn describe(command: &Command) -> String {
                 request.body.len()
             )
         }
+        Command::SwitchHash(left, request) => {
+            let plain = if left.is_empty() {
+                Command::Request(request.clone())
+            } else {
+                Command::RequestAfter(left.clone(), request.clone())
+            };
+            format!("{}, hash switch", describe(&plain))
+        }
         Command::RequestAfter(left, request) => format!(
             "end of {} sessions, request {} of {}, {} bytes",
             left.len(),

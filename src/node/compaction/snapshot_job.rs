@@ -15,7 +15,8 @@ use crate::node::transfer::{Coverage, Offered, ReceivedSnapshot};
 use crate::paxos::Slot;
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
 use crate::rsm::{
-    ArchiveError, Extent, Rolling, SnapshotBytes, SnapshotStore, SnapshotToken, WriteSnapshot,
+    ArchiveError, Extent, SnapshotBytes, SnapshotHasher, SnapshotStore, SnapshotToken,
+    WriteSnapshot,
 };
 
 /// A snapshot on its way to the disk. All clones share the content and the result.
@@ -115,10 +116,10 @@ impl SnapshotJob {
         match content.expect("a job runs once") {
             Content::Own(snapshot) => {
                 let encoder = Encoder::new(*snapshot).map_err(ArchiveError::of_snapshot)?;
-                let mut hash = Rolling::default();
+                let mut hash = SnapshotHasher::default();
                 store(encoder.length(), &mut |out| {
                     encoder.write_to(&mut Pieces(|piece: &[u8]| {
-                        hash.mix(piece);
+                        hash.add(piece);
                         out.write_all(piece)
                     }))
                 })?;
@@ -138,10 +139,10 @@ impl SnapshotJob {
 
 /// Copies a received snapshot. Its spool has no checksums, so the hash is verified again.
 fn copy(bytes: &SnapshotBytes, expected: u64, out: &mut dyn Write) -> io::Result<()> {
-    let mut hash = Rolling::default();
+    let mut hash = SnapshotHasher::default();
     for piece in bytes.pieces() {
         let piece = piece.map_err(io::Error::other)?;
-        hash.mix(&piece);
+        hash.add(&piece);
         out.write_all(&piece)?;
     }
     if hash.value() != expected {

@@ -48,7 +48,7 @@ impl Want {
 #[cfg(all(test, feature = "sim"))]
 mod tests {
     use super::*;
-    use crate::rsm::{ArchiveStore, Extent};
+    use crate::rsm::{ArchiveStore, Extent, HashSwitch};
     use crate::storage::archive::sim::SimFiles;
 
     /// A node that falls back to an older snapshot has intact entries past the end of its archive.
@@ -61,7 +61,9 @@ mod tests {
         for end in 0..=entries.len() {
             let mut archive = SimFiles::default().open_archive(200).expect("opens");
             archive.append(&entries).expect("appended");
-            archive.cut(Extent::default().and_all(&entries[..end])).expect("truncated");
+            archive
+                .cut(Extent::default().and_all(HashSwitch::NONE, &entries[..end]))
+                .expect("truncated");
 
             let want = Want { from: Slot(2), offset: 0, end: Slot(10) };
             let copies = RepairMessage::Copies(want, entries[2..10].to_vec(), None);

@@ -229,7 +229,9 @@ fn last<T>(items: Vec<T>, convert: impl Fn(T) -> Value) -> Vec<Value> {
 
 fn describe(command: &Command, text_of: TextOf) -> Description {
     let text = match command {
-        Command::Request(request) | Command::RequestAfter(_, request) => {
+        Command::Request(request)
+        | Command::RequestAfter(_, request)
+        | Command::SwitchHash(_, request) => {
             if stand_in::matches(&request.body) {
                 return "a request, refused for lack of room".to_owned().into();
             }

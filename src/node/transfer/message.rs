@@ -51,7 +51,7 @@ pub(crate) struct Offer {
     pub(super) slot: Slot,
     /// The length of the snapshot, in bytes.
     pub(super) bytes: u64,
-    /// The rolling hash of the snapshot's bytes.
+    /// The hash of the snapshot's bytes.
     pub(super) hash: u64,
     /// The extent of the archive that belongs to the snapshot.
     pub(super) archive: Extent,

@@ -114,6 +114,19 @@ pub enum Record {
 }
 
 impl Record {
+    /// Whether this record holds a command that switches the hash function.
+    pub(crate) fn switches_hash(&self) -> bool {
+        match self {
+            Record::Accepted(Run { commands, .. }) | Record::Learned { commands, .. } => {
+                commands.iter().any(Command::switches_hash)
+            }
+            Record::Imported { accepted, .. } => {
+                accepted.iter().any(|value| value.command.switches_hash())
+            }
+            _ => false,
+        }
+    }
+
     /// The ballot that this record promises, if any.
     #[must_use]
     pub(crate) fn promised(&self) -> Option<Ballot> {

@@ -29,6 +29,8 @@ pub(crate) struct Intake {
     early_bytes: usize,
     /// Clients that have disconnected for good. The next proposed requests also end their sessions.
     left: VecDeque<ClientId>,
+    /// Whether the next proposed request also switches the hash function.
+    switches_hash: bool,
 }
 
 /// The maximum number of ended sessions in one request, so that the request still fits the window.
@@ -169,13 +171,22 @@ impl Intake {
         }
     }
 
-    /// Wraps a request in a command that also ends the sessions of departed clients, if any.
+    /// Schedules the switch of the hash function. If it is lost, the next leader schedules it.
+    pub(crate) fn switch_hash(&mut self) {
+        self.switches_hash = true;
+    }
+
+    /// Wraps a request in a command, with any departures and any switch that wait for a request.
     fn command(&mut self, request: Request) -> Command {
-        if self.left.is_empty() {
-            return Command::Request(request);
-        }
         let count = self.left.len().min(LEFT_MAX);
-        Command::RequestAfter(self.left.drain(..count).collect(), request)
+        let left: Vec<ClientId> = self.left.drain(..count).collect();
+        if std::mem::take(&mut self.switches_hash) {
+            Command::SwitchHash(left, request)
+        } else if left.is_empty() {
+            Command::Request(request)
+        } else {
+            Command::RequestAfter(left, request)
+        }
     }
 
     /// Whether a client has a request that is not yet applied.
@@ -344,6 +355,19 @@ mod tests {
         intake.drop_own();
         let next = intake.next(1 << 20, 10);
         assert_eq!(next, Some(Next::Commands(vec![Command::Request(request(2, 1))])));
+    }
+
+    /// Fails if the switch takes a slot, displaces a departure, or goes with every request.
+    #[test]
+    fn the_hash_switch_travels_with_one_request() {
+        let mut intake = Intake::default();
+        intake.switch_hash();
+        intake.record_left(ClientId(2));
+        assert_eq!(intake.next(1 << 20, 10), None);
+        (1..=2).for_each(|number| take(&mut intake, 1, number).expect("room"));
+        let switch = Command::SwitchHash(vec![ClientId(2)], request(1, 1));
+        let commands = vec![switch, Command::Request(request(1, 2))];
+        assert_eq!(intake.next(1 << 20, 10), Some(Next::Commands(commands)));
     }
 
     #[test]

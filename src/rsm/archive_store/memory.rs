@@ -8,12 +8,14 @@ use bytes::Bytes;
 
 use super::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::paxos::Slot;
+use crate::rsm::HashSwitch;
 
 /// An archive and up to two snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryArchive {
     entries: Vec<(Slot, Bytes)>,
     extent: Extent,
+    hash_switch: HashSwitch,
     /// The extents to which the archive has skipped, in ascending order.
     bases: Vec<Extent>,
     /// The truncated entries, which stay recoverable until the next append.
@@ -38,7 +40,7 @@ impl ArchiveStore for MemoryArchive {
         if !entries.is_empty() {
             self.above.clear();
         }
-        self.extent = extent(self.extent, entries);
+        self.extent = self.extent.and_all(self.hash_switch, entries);
         self.entries.extend_from_slice(entries);
         Ok(())
     }
@@ -67,7 +69,7 @@ impl ArchiveStore for MemoryArchive {
         let bases = self.bases.partition_point(|base| base.end <= to.end);
         let base = self.bases[..bases].last().copied().unwrap_or_default();
         let start = self.entries.partition_point(|(slot, _)| *slot < base.end);
-        let held = extent(base, &self.entries[start..length]);
+        let held = base.and_all(self.hash_switch, &self.entries[start..length]);
         // Equal slots are not enough: the entries may belong to another history.
         if held != to {
             return Err(ArchiveError::damaged(
@@ -90,7 +92,7 @@ impl ArchiveStore for MemoryArchive {
 
     fn regain(&mut self) -> Result<bool, ArchiveError> {
         let piece: Vec<_> = self.above.drain(..REGAIN_BATCH.min(self.above.len())).collect();
-        self.extent = extent(self.extent, &piece);
+        self.extent = self.extent.and_all(self.hash_switch, &piece);
         self.entries.extend_from_slice(&piece);
         Ok(!piece.is_empty())
     }
@@ -103,13 +105,17 @@ impl ArchiveStore for MemoryArchive {
         Ok(())
     }
 
+    fn hash_switch(&self) -> Option<HashSwitch> {
+        Some(self.hash_switch)
+    }
+
+    fn set_hash_switch(&mut self, switch: HashSwitch) {
+        self.hash_switch = switch;
+    }
+
     fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
-}
-
-fn extent(from: Extent, entries: &[(Slot, Bytes)]) -> Extent {
-    entries.iter().fold(from, |extent, (slot, body)| extent.then(*slot, body))
 }
 
 #[cfg(test)]
@@ -117,7 +123,7 @@ impl MemoryArchive {
     /// Removes the last entry, as if it were damaged.
     pub(super) fn tear(&mut self) {
         let last = self.entries.pop();
-        self.extent = extent(Extent::default(), &self.entries);
+        self.extent = Extent::default().and_all(self.hash_switch, &self.entries);
         assert!(last.is_some() && self.above.is_empty());
     }
 }

@@ -9,7 +9,7 @@ use super::{Applied, Executor, SlotEffect, Stalled};
 use crate::paxos::{Command, Request, Slot};
 use crate::rsm::archive_store::Extent;
 use crate::rsm::call::Call;
-use crate::rsm::hash::Rolling;
+use crate::rsm::hash::{HashSwitch, Rolling};
 use crate::rsm::limits::Shortage;
 use crate::rsm::machine::{Context, Notice, StateMachine};
 use crate::rsm::retention::{self, Cut, DueCut, LogTime};
@@ -65,10 +65,16 @@ impl<M: StateMachine> Executor<M> {
     /// Runs a command. Returns its result, and the cut that the command or the policy demands.
     fn execute(&mut self, slot: Slot, command: &Command) -> (Applied, Option<DueCut>) {
         let Executor { machine, archive, state, time_ms, hash, .. } = self;
+        // Several requests may carry the switch before the first is applied. Only that one counts.
+        if command.switches_hash() && !state.hash_switch.has_happened() {
+            state.hash_switch = HashSwitch::at(slot);
+            archive.set_hash_switch(state.hash_switch);
+            *hash = hash.using(state.hash_switch.function(slot));
+        }
         hash_head(hash, slot, command);
         let body = command.request().map(|request| request.body.clone()).unwrap_or_default();
-        // The archive hashes the body, because it can do so in one pass with the slot's entry.
-        let applied = archive.hashing(hash, body, |archive| {
+        hash.mix(&body);
+        let applied = archive.applying(body, |archive| {
             let context = Context::new(slot, archive);
             Execution { machine, state, time_ms, context }.run(command)
         });
@@ -133,7 +139,7 @@ impl<M: StateMachine> Execution<'_, M> {
             }
             Command::Request(request) => self.apply_request(request),
             // Departures travel with another client's request, and so need no slot of their own.
-            Command::RequestAfter(left, request) => {
+            Command::RequestAfter(left, request) | Command::SwitchHash(left, request) => {
                 self.state.sessions.forget(slot, left);
                 self.apply_request(request)
             }
@@ -213,7 +219,7 @@ fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
     hash.mix(&slot.0.to_le_bytes());
     // Some fields are left out, such as the list of members. Adding one would break the invariant.
     match command {
-        // A no-op has no content, and both kinds of request are hashed below.
+        // A no-op has no content, and all kinds of request are hashed below.
         Command::Noop | Command::Request(_) => (),
         Command::End(client) => hash.mix(&client.0.to_le_bytes()),
         Command::Wake(at_ms) | Command::SetTime(at_ms) => hash.mix(&at_ms.to_le_bytes()),
@@ -226,7 +232,7 @@ fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
                 hash.mix(&number.to_le_bytes());
             }
         }
-        Command::RequestAfter(left, _) => {
+        Command::RequestAfter(left, _) | Command::SwitchHash(left, _) => {
             for client in left {
                 hash.mix(&client.0.to_le_bytes());
             }

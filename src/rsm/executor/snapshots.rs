@@ -108,7 +108,9 @@ impl<M: StateMachine> Executor<M> {
         self.applied = snapshot.applied;
         self.stalled = None;
         self.time_ms = snapshot.time_ms;
-        self.hash = Rolling::from_value(snapshot.hash);
+        let switch = snapshot.hash_switch();
+        self.archive.set_hash_switch(switch);
+        self.hash = Rolling::from_value(snapshot.hash).using(switch.function(snapshot.applied));
         // This comes last, because it may hash all that is restored above.
         self.restore_checkpoint(snapshot);
         Ok(())

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::*;
-use crate::paxos::Command;
+use crate::paxos::{Command, Request};
 use crate::rsm::{Archive, Context, Executor, Flaw, StateMachine, check};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -14,6 +14,8 @@ enum View {
     Shared,
     /// The view omits the last byte.
     Short,
+    /// The view is right, and flushes after its first byte.
+    InPieces,
 }
 
 /// A machine whose state is one byte, repeated. Every command and wake-up changes it.
@@ -47,7 +49,9 @@ impl StateMachine for Repeated {
         let state = match self.1 {
             View::None => return None,
             View::Shared => Arc::clone(&self.0),
-            View::Right | View::Short => Arc::new(self.0.load(Ordering::Relaxed).into()),
+            View::Right | View::Short | View::InPieces => {
+                Arc::new(self.0.load(Ordering::Relaxed).into())
+            }
         };
         Some(Box::new(Repeated(state, self.1)))
     }
@@ -63,7 +67,13 @@ impl FrozenState for Repeated {
     }
 
     fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(&self.snapshot()[usize::from(self.1 == View::Short)..])
+        let bytes = self.snapshot();
+        let skipped = usize::from(matches!(self.1, View::Short | View::InPieces));
+        if self.1 == View::InPieces {
+            out.write_all(&bytes[..1])?;
+            out.flush()?;
+        }
+        out.write_all(&bytes[skipped..])
     }
 }
 
@@ -87,6 +97,17 @@ fn a_large_view_is_hashed_rarely_and_late() {
     assert!(late.take_frozen_checkpoint().is_none());
     assert_eq!(late.take_checkpoints(), [all[3]]);
     assert_eq!(late.snapshot(), inline.snapshot());
+}
+
+/// Fails if the pieces of a view are hashed one by one, which XXH3 tells from their concatenation.
+#[test]
+fn a_view_has_the_hash_of_its_snapshot_after_the_hash_switch() {
+    let [plain, viewed] = [View::None, View::InPieces].map(|view| {
+        let mut executor = Executor::new(machine(view)).with_checkpoints(2);
+        executor.apply(Slot(0), &Command::SwitchHash(Vec::new(), Request::sample(1, 1, "x")));
+        advance(&mut executor, 7).pop().expect("a checkpoint")
+    });
+    assert_eq!(plain, viewed);
 }
 
 /// Fails if the hash of a replaced state is reported for the restored one.

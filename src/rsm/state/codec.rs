@@ -9,6 +9,7 @@
 //! | [`VERSIONS_MARKER`] | activations, map |
 //! | [`RETENTION_MARKER`] | activations, retention, map |
 //! | [`AGING_MARKER`] | activations, retention, aging, map |
+//! | [`HASH_MARKER`] | the hash switch, and any of the above |
 //!
 //! A release that does not know a marker takes it for an impossible length, and fails. So it never
 //! restores a snapshot without a part that it cannot follow.
@@ -25,6 +26,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::ExecutorState;
 use crate::paxos::{ClientId, RetentionPolicy, Slot};
 use crate::rsm::archive_store::Extent;
+use crate::rsm::hash::HashSwitch;
 use crate::rsm::retention::{Date, Retention};
 use crate::rsm::sessions::{Session, SessionTable};
 use crate::rsm::versions::Activations;
@@ -32,6 +34,7 @@ use crate::rsm::versions::Activations;
 const VERSIONS_MARKER: u64 = u64::MAX;
 const RETENTION_MARKER: u64 = u64::MAX - 1;
 const AGING_MARKER: u64 = u64::MAX - 2;
+pub(in crate::rsm) const HASH_MARKER: u64 = u64::MAX - 3;
 
 /// The two fields of the first releases. It is generic, so that encoding need not copy them.
 #[derive(Serialize, Deserialize)]
@@ -46,6 +49,7 @@ struct TableOf<'a>(&'a ExecutorState);
 /// The field `table`, decoded.
 #[derive(Default)]
 struct Table {
+    hash_switch: HashSwitch,
     activations: Activations,
     retention: Retention,
     open: BTreeMap<ClientId, Session>,
@@ -68,21 +72,27 @@ struct StoredRetention {
 
 impl Serialize for ExecutorState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Stored { table: TableOf(self), ended: self.sessions.ended() }.serialize(serializer)
+        let stored = Stored { table: TableOf(self), ended: self.sessions.ended() };
+        if self.hash_switch.has_happened() {
+            (HASH_MARKER, self.hash_switch, stored).serialize(serializer)
+        } else {
+            stored.serialize(serializer)
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for ExecutorState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ExecutorState, D::Error> {
         let Stored { table, ended } = Stored::deserialize(deserializer)?;
-        let Table { activations, retention, open } = table;
-        Ok(ExecutorState { sessions: SessionTable::new(open, ended), activations, retention })
+        let Table { hash_switch, activations, retention, open } = table;
+        let sessions = SessionTable::new(open, ended);
+        Ok(ExecutorState { sessions, activations, retention, hash_switch })
     }
 }
 
 impl Serialize for TableOf<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let TableOf(ExecutorState { sessions, activations, retention }) = self;
+        let TableOf(ExecutorState { sessions, activations, retention, hash_switch: _ }) = self;
         let open = sessions.open();
         // Each layout shuts out more releases than the next, so it is used only if it is needed.
         if let Some(aging) = &retention.aging {
@@ -116,7 +126,12 @@ impl<'de> Visitor<'de> for TableVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Table, A::Error> {
         let mut table = Table::default();
-        match next(&mut parts)? {
+        let mut number = next(&mut parts)?;
+        if number == HASH_MARKER {
+            table.hash_switch = next(&mut parts)?;
+            number = next(&mut parts)?;
+        }
+        match number {
             VERSIONS_MARKER => {
                 table.activations = next(&mut parts)?;
                 table.open = next(&mut parts)?;

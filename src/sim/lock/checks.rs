@@ -62,7 +62,9 @@ impl LockChecker {
         let AppliedSlot { slot, command, applied } = decision;
         match (command, &applied.fate) {
             (
-                Command::Request(request) | Command::RequestAfter(_, request),
+                Command::Request(request)
+                | Command::RequestAfter(_, request)
+                | Command::SwitchHash(_, request),
                 SlotEffect::Request { outcome, .. },
             ) if state_machine::holder(request.client).is_some() => {
                 self.on_request(*slot, request, outcome);
@@ -71,6 +73,7 @@ impl LockChecker {
             (
                 Command::Request(_)
                 | Command::RequestAfter(..)
+                | Command::SwitchHash(..)
                 | Command::Noop
                 | Command::Wake(_)
                 | Command::SetTime(_)

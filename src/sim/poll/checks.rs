@@ -75,7 +75,12 @@ impl PollChecker {
         let AppliedSlot { slot, command, applied } = decision;
         self.told.clear();
         match (command, &applied.fate) {
-            (Command::Request(request) | Command::RequestAfter(_, request), effect) => {
+            (
+                Command::Request(request)
+                | Command::RequestAfter(_, request)
+                | Command::SwitchHash(_, request),
+                effect,
+            ) => {
                 self.time_ms = self.time_ms.max(request.time_ms);
                 if let Some(all::Command::Open { poll, .. }) = all::Command::decode(&request.body) {
                     let closes_ms = poll.for_ms.map(|for_ms| self.time_ms + for_ms);

@@ -130,7 +130,10 @@ impl SessionChecker {
     pub(super) fn check_evictions(&mut self, users: &[User], envelope: &Envelope, now: u64) {
         let Message::Accept(accept) = &envelope.message else { return };
         for command in accept.run.commands.iter().filter(|_| !users.is_empty()) {
-            let Command::RequestAfter(evicted, _) = command else { continue };
+            let (Command::RequestAfter(evicted, _) | Command::SwitchHash(evicted, _)) = command
+            else {
+                continue;
+            };
             for client in evicted {
                 if self.evicted.insert(*client) {
                     self.check_eviction(users, *client, now);

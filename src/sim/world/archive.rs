@@ -14,7 +14,8 @@ use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::repair::{Repair, Repairer};
 use crate::rsm::{
-    ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
+    ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotBytes, SnapshotStore, Spool,
+    WriteSnapshot,
 };
 use crate::storage::archive::sim::SimFiles;
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
@@ -307,7 +308,8 @@ impl SimArchive {
 
 impl ArchiveStore for SimArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
-        self.append_up_to(entries, self.extent().and_all(entries))
+        let switch = self.hash_switch().unwrap_or_default();
+        self.append_up_to(entries, self.extent().and_all(switch, entries))
     }
 
     fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
@@ -413,6 +415,14 @@ impl ArchiveStore for SimArchive {
 
     fn repairer(&self) -> Option<Repairer> {
         self.state().store.repairer()
+    }
+
+    fn hash_switch(&self) -> Option<HashSwitch> {
+        self.state().store.hash_switch()
+    }
+
+    fn set_hash_switch(&mut self, switch: HashSwitch) {
+        self.state().store.set_hash_switch(switch);
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

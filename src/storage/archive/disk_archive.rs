@@ -23,7 +23,8 @@ use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::frozen::Pieces;
 use crate::rsm::repair::{REPAIR_BYTES_MAX, Repairer, StoredFile};
 use crate::rsm::{
-    ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
+    ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotBytes, SnapshotStore, Spool,
+    WriteSnapshot,
 };
 use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::sync;
@@ -314,8 +315,8 @@ fn seek_newest(segments: &mut Segments, snapshots: &mut Snapshots) -> Result<(),
 
 impl ArchiveStore for DiskArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
-        let from = self.extent();
-        self.append_up_to(entries, from.and_all(entries))
+        let switch = self.segments().hash_switch;
+        self.append_up_to(entries, self.extent().and_all(switch, entries))
     }
 
     fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
@@ -422,6 +423,14 @@ impl ArchiveStore for DiskArchive {
 
     fn repairer(&self) -> Option<Repairer> {
         Some(Repairer(Arc::new(self.clone())))
+    }
+
+    fn hash_switch(&self) -> Option<HashSwitch> {
+        Some(self.segments().hash_switch)
+    }
+
+    fn set_hash_switch(&mut self, switch: HashSwitch) {
+        self.segments().hash_switch = switch;
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

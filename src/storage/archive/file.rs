@@ -20,6 +20,10 @@ pub(super) struct FileKind {
 
 pub(super) const SEGMENT: FileKind = FileKind { magic: *b"INDELARC", suffix: "seg" };
 
+/// A segment whose entries are hashed with XXH3. No checksum covers the magic bytes, so they differ
+/// from those of [`SEGMENT`] in many bits.
+pub(super) const XXH3_SEGMENT: FileKind = FileKind { magic: *b"INDELXXH", ..SEGMENT };
+
 pub(super) const SNAPSHOT: FileKind = FileKind { magic: *b"INDELSNP", suffix: "snap" };
 
 pub(super) const SPILLED_LOG: FileKind = FileKind { magic: *b"INDELLOG", suffix: "log" };
@@ -55,6 +59,11 @@ impl FileKind {
             return None;
         }
         digits.parse().ok().map(Slot)
+    }
+
+    /// Whether a file begins with the magic bytes of this kind.
+    pub(super) fn matches(&self, sealed: &[u8]) -> bool {
+        sealed.starts_with(&self.magic)
     }
 
     pub(super) fn seal(&self, content: &[u8]) -> Vec<u8> {

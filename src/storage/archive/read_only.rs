@@ -15,7 +15,7 @@ use super::file_system::{FileSystem, Os};
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::repair::Repairer;
-use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotBytes, SnapshotStore};
 
 /// A read-only view of an archive store. All clones share the same view.
 #[derive(Clone, Debug)]
@@ -30,6 +30,7 @@ struct Layers {
     in_memory: Vec<(Slot, Bytes)>,
     /// The extent of the archive, including the entries in memory.
     extent: Extent,
+    hash_switch: HashSwitch,
 }
 
 impl ReadOnlyArchive {
@@ -73,7 +74,13 @@ impl ReadOnlyArchive {
 
     pub(super) fn over(store: &Path, on_disk: Option<DiskArchive>) -> ReadOnlyArchive {
         let extent = on_disk.as_ref().map(ArchiveStore::extent).unwrap_or_default();
-        let layers = Layers { path: store.to_owned(), on_disk, in_memory: Vec::new(), extent };
+        let layers = Layers {
+            path: store.to_owned(),
+            on_disk,
+            in_memory: Vec::new(),
+            extent,
+            hash_switch: HashSwitch::NONE,
+        };
         ReadOnlyArchive(Arc::new(Mutex::new(layers)))
     }
 
@@ -93,10 +100,8 @@ impl Layers {
 impl ArchiveStore for ReadOnlyArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
         let mut layers = self.layers();
-        for (slot, body) in entries {
-            layers.extent = layers.extent.then(*slot, body);
-            layers.in_memory.push((*slot, body.clone()));
-        }
+        layers.extent = layers.extent.and_all(layers.hash_switch, entries);
+        layers.in_memory.extend_from_slice(entries);
         Ok(())
     }
 
@@ -138,8 +143,8 @@ impl ArchiveStore for ReadOnlyArchive {
             }
         };
         let base = layers.base();
-        let held = layers.in_memory.iter().take(retained);
-        let found = held.fold(base, |extent, (slot, body)| extent.then(*slot, body));
+        let held = &layers.in_memory[..retained.min(layers.in_memory.len())];
+        let found = base.and_all(layers.hash_switch, held);
         if found != to {
             let what = format!("expected {to}, but found {found}");
             return Err(ArchiveError::damaged(&layers.path, what));
@@ -173,7 +178,7 @@ impl ArchiveStore for ReadOnlyArchive {
             return Ok(found);
         }
         let first = layers.in_memory.partition_point(|(slot, _)| *slot < found.end);
-        Ok(found.and_while(&layers.in_memory[first..], test))
+        Ok(found.and_while(layers.hash_switch, &layers.in_memory[first..], test))
     }
 
     fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
@@ -182,6 +187,18 @@ impl ArchiveStore for ReadOnlyArchive {
 
     fn has_dropped_snapshots(&self) -> Result<bool, ArchiveError> {
         self.layers().on_disk.as_ref().map_or(Ok(false), ArchiveStore::has_dropped_snapshots)
+    }
+
+    fn hash_switch(&self) -> Option<HashSwitch> {
+        Some(self.layers().hash_switch)
+    }
+
+    fn set_hash_switch(&mut self, switch: HashSwitch) {
+        let mut layers = self.layers();
+        layers.hash_switch = switch;
+        if let Some(on_disk) = &mut layers.on_disk {
+            on_disk.set_hash_switch(switch);
+        }
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -3,6 +3,9 @@
 //! The checksummed header has the node's fingerprint and the extent of the archive before this
 //! segment. The entries follow, each with a CRC-32, its length, its slot and its body. The checksum
 //! of each entry is seeded with the node's fingerprint.
+//!
+//! All entries of a segment use one hash function, which its magic bytes name. An intact segment
+//! can thus be verified before any snapshot is read, as at a start.
 
 use std::io;
 use std::ops::Range;
@@ -10,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
 
-use super::file::{SEAL_BYTES, SEGMENT};
+use super::file::{FileKind, SEAL_BYTES, SEGMENT, XXH3_SEGMENT};
 use super::file_system::FileSystem;
 use crate::paxos::Slot;
 use crate::rsm::repair::Salvage;
-use crate::rsm::{ArchiveError, Extent};
+use crate::rsm::{ArchiveError, Extent, HashFunction};
 use crate::wire::codec;
 
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub(super) struct Entries<'a> {
 pub(super) struct Scan {
     /// The extent in the header, if that is intact.
     pub(super) base: Option<Extent>,
+    /// The hash function that the header names. It is of use only with `base`.
+    pub(super) function: HashFunction,
     pub(super) left: Salvage,
     /// A description of the first fault.
     pub(super) fault: Option<String>,
@@ -50,8 +55,20 @@ pub(super) const HEADER_BYTES: usize = SEAL_BYTES + 4 + 4 * 8;
 const ENTRY_HEADER_BYTES: usize = 4 + 4 + 8;
 
 /// The header of a segment that starts at the end of the extent `base`.
-pub(super) fn header(fingerprint: u32, base: Extent) -> Vec<u8> {
-    SEGMENT.seal(&codec::encode(&(fingerprint, base)))
+pub(super) fn header(fingerprint: u32, base: Extent, function: HashFunction) -> Vec<u8> {
+    kind(function).seal(&codec::encode(&(fingerprint, base)))
+}
+
+fn kind(function: HashFunction) -> &'static FileKind {
+    match function {
+        HashFunction::Fnv => &SEGMENT,
+        HashFunction::Xxh3 => &XXH3_SEGMENT,
+    }
+}
+
+/// The hash function of the segment with these bytes.
+fn function_of(bytes: &[u8]) -> HashFunction {
+    if XXH3_SEGMENT.matches(bytes) { HashFunction::Xxh3 } else { HashFunction::Fnv }
 }
 
 pub(super) fn entry_bytes(body: &[u8]) -> usize {
@@ -107,6 +124,11 @@ impl Segment {
         self.base
     }
 
+    /// Returns the extent after one more entry of this segment.
+    pub(super) fn extend(&self, extent: Extent, slot: Slot, body: &[u8]) -> Extent {
+        extent.then_using(function_of(&self.bytes), slot, body)
+    }
+
     pub(super) fn entries(&self) -> Entries<'_> {
         Entries { segment: self, offset: HEADER_BYTES, end: self.base.end }
     }
@@ -124,7 +146,7 @@ impl Segment {
             && let Some(entry) = entries.next()
         {
             let (slot, body) = entry?;
-            extent = extent.then(slot, body);
+            extent = self.extend(extent, slot, body);
         }
         // The extent includes a hash, so intact entries of another history do not pass.
         if extent == to { Ok(entries.offset as u64) } else { Err(self.extent_mismatch(extent, to)) }
@@ -139,7 +161,7 @@ impl Segment {
         // or a transfer supplies the rest again.
         let extent = rest.map_while(Result::ok).fold(from, |extent, (slot, body)| {
             offset += entry_bytes(body) as u64;
-            extent.then(slot, body)
+            self.extend(extent, slot, body)
         });
         Ok((extent, offset))
     }
@@ -226,7 +248,7 @@ pub(super) fn scan(bytes: Bytes, fingerprint: u32, slots: Range<Slot>) -> Scan {
         fault.get_or_insert_with(|| missing(next, slots.end));
         left.holes.push(next..slots.end);
     }
-    Scan { base: base.ok(), left, fault }
+    Scan { base: base.ok(), function: function_of(&bytes), left, fault }
 }
 
 fn missing(from: Slot, to: Slot) -> String {
@@ -242,7 +264,7 @@ fn named_base(bytes: &[u8], fingerprint: u32, start: Slot) -> Result<Extent, Str
 
 fn base(bytes: &[u8], fingerprint: u32) -> Result<Extent, String> {
     let header = bytes.get(..HEADER_BYTES).ok_or("unexpected end of file")?;
-    let content = SEGMENT.unseal(header)?;
+    let content = kind(function_of(header)).unseal(header)?;
     let (owner, base): (u32, Extent) = codec::decode(content).map_err(|error| error.to_string())?;
     if owner == fingerprint {
         Ok(base)

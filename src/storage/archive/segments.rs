@@ -21,7 +21,7 @@ use super::file::SEGMENT;
 use super::file_system::{FileSystem, OpenFile};
 use super::segment::{self, Segment};
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveError, Extent};
+use crate::rsm::{ArchiveError, Extent, HashFunction, HashSwitch};
 
 /// The size from which a body gets a write of its own, because a copy would take longer.
 const LONG_BODY_BYTES: usize = 32 << 10;
@@ -38,12 +38,16 @@ pub(super) struct Segments {
     /// The slots to which this process has skipped. No entries directly precede them.
     gaps: Vec<Slot>,
     extent: Extent,
+    /// The switch of the hash function, for writing segments and for repairing them.
+    pub(super) hash_switch: HashSwitch,
     /// The number of valid bytes in the last segment.
     offset: u64,
     /// The last segment, opened for writing at the first append.
     writer: Option<Arc<dyn OpenFile>>,
     /// Whether the last segment accepts appends, which it does only until the next sync or cut.
     is_open: bool,
+    /// The hash function of the last segment, while it accepts appends.
+    open_function: HashFunction,
     unsynced: Vec<UnsyncedSegment>,
     blocks: BlockIndex,
 }
@@ -80,9 +84,11 @@ impl Segments {
             starts: Vec::new(),
             gaps: Vec::new(),
             extent: Extent::default(),
+            hash_switch: HashSwitch::NONE,
             offset: 0,
             writer: None,
             is_open: false,
+            open_function: HashFunction::Fnv,
             unsynced: Vec::new(),
             blocks: BlockIndex::default(),
         }
@@ -108,12 +114,14 @@ impl Segments {
         let mut batch = Vec::with_capacity(bytes.min(self.segment_bytes as usize));
         let mut first = 0;
         for (at, (slot, body)) in entries.iter().enumerate() {
-            if !self.fits(batch.len(), segment::entry_bytes(body)) {
+            let function = self.hash_switch.function(*slot);
+            if !self.fits(batch.len(), segment::entry_bytes(body)) || function != self.open_function
+            {
                 // The name and the header of the next segment state the extent up to this entry.
-                self.extent = self.extent.and_all(&entries[first..at]);
+                self.extent = self.extent.and_all(self.hash_switch, &entries[first..at]);
                 first = at;
                 self.write_batch(&mut batch)?;
-                self.begin()?;
+                self.begin(function)?;
             }
             batch.extend_from_slice(&segment::entry_header(self.fingerprint, *slot, body));
             if body.len() < LONG_BODY_BYTES {
@@ -183,7 +191,7 @@ impl Segments {
         self.is_open && (is_first || end + entry as u64 <= self.segment_bytes)
     }
 
-    fn begin(&mut self) -> Result<(), ArchiveError> {
+    fn begin(&mut self, function: HashFunction) -> Result<(), ArchiveError> {
         // The snapshot writer syncs full segments, but it may be busy, or not run yet. Waiting for
         // the disk here is better than running out of descriptors.
         if self.unsynced.len() >= self.files.unsynced_max() {
@@ -193,7 +201,8 @@ impl Segments {
         self.open_last(true)?;
         self.offset = 0;
         self.is_open = true;
-        self.write(&segment::header(self.fingerprint, self.extent))
+        self.open_function = function;
+        self.write(&segment::header(self.fingerprint, self.extent, function))
     }
 
     fn open_last(&mut self, is_new: bool) -> Result<Arc<dyn OpenFile>, ArchiveError> {
@@ -439,7 +448,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let mut segments = Segments::new(Arc::new(Os), folder.path(), 7, 100);
         let entries: Vec<_> = (0..4).map(|slot| (Slot(slot), Bytes::from(vec![0; 60]))).collect();
-        let to = segments.extent().and_all(&entries);
+        let to = segments.extent().and_all(HashSwitch::NONE, &entries);
         segments.append(&entries, to).expect("appended");
         let starts = |it: Unsynced| it.written.iter().map(|it| it.start.0).collect::<Vec<_>>();
         assert_eq!(segments.take_full(2).map(starts), Some(vec![0, 1]));
@@ -456,7 +465,7 @@ mod tests {
         let mut take = |slots: std::ops::Range<u64>| {
             let entry = |slot| (Slot(slot), Bytes::from(vec![0; 60]));
             let entries: Vec<_> = slots.map(entry).collect();
-            let to = segments.extent().and_all(&entries);
+            let to = segments.extent().and_all(HashSwitch::NONE, &entries);
             segments.append(&entries, to).expect("appended");
             let unsynced = segments.unsynced(segments.extent());
             unsynced.sync().expect("synced");

@@ -19,6 +19,7 @@ mod blocks;
 mod damage;
 mod deleted;
 mod dropping;
+mod hash_switch;
 mod large;
 mod leftovers;
 #[cfg(feature = "sim")]

@@ -175,7 +175,9 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::Members(members) => format!("a membership change to {members}"),
         Command::Activate(version) => format!("a command to activate service version {version}"),
         Command::Retain(_) | Command::TimeCheck(_) => format!("the command `{command}`"),
-        Command::Request(request) | Command::RequestAfter(_, request) => {
+        Command::Request(request)
+        | Command::RequestAfter(_, request)
+        | Command::SwitchHash(_, request) => {
             let (number, client) = (request.number, request.client);
             format!("request {number} from client {client} ({})", body(slot, &request.body))
         }

@@ -8,7 +8,7 @@ use super::stores::PAGE_BYTES;
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::{PrefixTest, prefix_by_pages};
 use crate::rsm::repair::{Repair, Repairer};
-use crate::rsm::{ArchiveError, ArchiveStore, Extent};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, HashSwitch};
 use crate::storage::archive::ReadOnlyArchive;
 
 const LOG_TARGET: &str = "indelible::backup::stores";
@@ -133,6 +133,14 @@ impl ArchiveStore for CombinedArchive {
 
     fn repairer(&self) -> Option<Repairer> {
         self.own.files()
+    }
+
+    fn hash_switch(&self) -> Option<HashSwitch> {
+        self.own.hash_switch()
+    }
+
+    fn set_hash_switch(&mut self, switch: HashSwitch) {
+        self.own.set_hash_switch(switch);
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -9,7 +9,7 @@ use super::Error;
 use super::file::{ArchivePage, Header};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Snapshot};
+use crate::rsm::{Extent, HashSwitch, Snapshot};
 use crate::services::all::ChatImport;
 use crate::services::chat::Message;
 use crate::wire::service_tag;
@@ -19,6 +19,7 @@ use crate::wire::service_tag;
 pub(super) struct Conversion {
     import: ChatImport,
     archive: Extent,
+    hash_switch: HashSwitch,
     /// The first slot of the history. The backup may hold one line before it.
     first: Slot,
 }
@@ -26,8 +27,11 @@ pub(super) struct Conversion {
 impl Conversion {
     /// Returns a converter if the backup is of a chat cluster and `cluster` runs all services.
     pub(super) fn of(header: &Header, cluster: &Cluster) -> Option<Conversion> {
-        (header.service == Service::Chat.name() && cluster.runs_all())
-            .then(|| Conversion { first: header.snapshot.first(), ..Conversion::default() })
+        (header.service == Service::Chat.name() && cluster.runs_all()).then(|| Conversion {
+            hash_switch: header.snapshot.hash_switch(),
+            first: header.snapshot.first(),
+            ..Conversion::default()
+        })
     }
 
     /// Converts the next page of the archive.
@@ -36,7 +40,7 @@ impl Conversion {
         let convert = |(slot, body): (_, Bytes)| {
             let entry = service_tag::line(0, 0, &Message::decode(&body).ok_or_else(foreign)?);
             self.import.add(slot, &entry);
-            self.archive = self.archive.then(slot, &entry);
+            self.archive = self.archive.then_using(self.hash_switch.function(slot), slot, &entry);
             Ok((slot, entry))
         };
         page.into_iter().filter(|(slot, _)| *slot >= first).map(convert).collect()

@@ -93,7 +93,8 @@ impl Erasure {
         let mut eraser = self.take_eraser()?;
         let erased = page.iter().map(|(slot, entry)| (*slot, eraser.entry(*slot, entry.clone())));
         let page: ArchivePage = erased.collect();
-        (self.eraser, self.extent) = (Some(eraser), self.extent.and_all(&page));
+        self.eraser = Some(eraser);
+        self.extent = self.extent.and_all(self.header.snapshot.hash_switch(), &page);
         let bytes = codec::encode(&page);
         let written = self.pages.write_all(&bytes.len().to_le_bytes());
         let written = written.and_then(|()| self.pages.write_all(&bytes));

@@ -66,7 +66,8 @@ pub async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fet
     let _identity = ClusterIdentity::of(cluster);
     let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
-    let (mut probe, (below, base, archive)) = snapshot(&cluster, frontier, &mut file).await?;
+    let (mut probe, head) = snapshot(&cluster, frontier, &mut file).await?;
+    let Head { below, base, archive, hash_switch } = head;
     let from = probe.node();
     let (mut extent, mut next, mut moved) = (base, base.end, Instant::now());
     while extent != archive {
@@ -88,7 +89,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fet
             if *slot < extent.end {
                 return Err(Error::Differs(from.0));
             }
-            extent = extent.then(*slot, body);
+            extent = extent.then_using(hash_switch.function(*slot), *slot, body);
         }
         if next >= archive.end && extent != archive {
             return Err(Error::Differs(from.0));
@@ -137,7 +138,7 @@ async fn snapshot(
                 continue;
             }
             match copy_snapshot(cluster, &mut replica.probe, file).await {
-                Ok(Some(head)) if head.0 >= below => return Ok((replica.probe, head)),
+                Ok(Some(head)) if head.below >= below => return Ok((replica.probe, head)),
                 // Another replica may answer.
                 Ok(_) => (),
                 Err(Error::Refused(error)) => failure = Some(error),

@@ -95,15 +95,15 @@ async fn a_backup_waits_for_a_slow_snapshot() {
 }
 
 /// Fails if a large state is copied on the event loop, if a part of it is lost or misplaced on the
-/// way into a new store, or if a small state gets the newer format.
+/// way into a new store, or if a small state is not part of the header.
 #[tokio::test]
 async fn a_frozen_state_is_backed_up_and_restored_in_pieces() {
-    for (count, format) in [(2, 2), (35, 3)] {
+    for (count, is_large) in [(2, false), (35, true)] {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, store) = (folder.path().join("backup"), folder.path().join("store"));
         let machine = Blocks { count, delay: Duration::ZERO };
         back_up(machine, &[1, 2], &path).await;
-        assert_eq!(std::fs::read(&path).expect("a file")[8], format);
+        assert_eq!(Reader::open(&path).expect("a backup").state_bytes() > 0, is_large);
         let hall = Cluster::from_addresses("hall", &["a:1".to_owned()]).expect("a cluster");
         let (options, first) = (wal::Options { ballast_bytes: 0 }, Slot(99));
         backup::restore(&path, &hall, NodeId(0), &store, options, Some(first)).expect("restored");

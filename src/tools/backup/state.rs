@@ -10,7 +10,7 @@ use super::file::{Header, Reader, Writer};
 
 use crate::node::snapshot_codec::decode_head_prefix;
 use crate::paxos::Slot;
-use crate::rsm::{Extent, Snapshot};
+use crate::rsm::{Extent, HashSwitch, Snapshot};
 use crate::wire::codec;
 
 /// The length of the longest snapshot that is part of the header.
@@ -28,8 +28,14 @@ pub(super) struct SnapshotSink<'a> {
     head: Option<Head>,
 }
 
-/// The slot of a snapshot, the base of its archive, and the extent of its archive.
-pub(super) type Head = (Slot, Extent, Extent);
+/// The facts of a snapshot against which the pages of its archive are checked.
+pub(super) struct Head {
+    /// The first slot that the snapshot does not include.
+    pub(super) below: Slot,
+    pub(super) base: Extent,
+    pub(super) archive: Extent,
+    pub(super) hash_switch: HashSwitch,
+}
 
 impl<'a> SnapshotSink<'a> {
     /// Creates a sink for an empty file. `header` completes the header around a snapshot.
@@ -64,7 +70,12 @@ impl<'a> SnapshotSink<'a> {
     }
 
     fn begin(&mut self, snapshot: Snapshot, state_bytes: u64) -> Result<(), Error> {
-        self.head = Some((snapshot.applied, snapshot.base(), snapshot.archive));
+        self.head = Some(Head {
+            below: snapshot.applied,
+            base: snapshot.base(),
+            archive: snapshot.archive,
+            hash_switch: snapshot.hash_switch(),
+        });
         self.file.begin(&(self.header)(snapshot), state_bytes)
     }
 

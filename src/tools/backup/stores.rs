@@ -25,7 +25,9 @@ use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
 use crate::rsm::repair::Repairer;
-use crate::rsm::{ArchiveError, Executor, Extent, Snapshot, SnapshotStore, StateMachine};
+use crate::rsm::{
+    ArchiveError, ArchiveStore, Executor, Extent, Snapshot, SnapshotStore, StateMachine,
+};
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
@@ -376,6 +378,7 @@ impl Stores {
                 let Ok(Some((head, _))) = decode_head(&bytes) else { continue };
                 let stores = Arc::clone(&stores);
                 let mut archive = CombinedArchive { own: open(folder)?, base: head.base(), stores };
+                archive.set_hash_switch(head.hash_switch());
                 archive.skip_lost(head.archive);
                 candidates.push((archive, slot, bytes));
             }
@@ -532,7 +535,7 @@ fn copy(
             let what = "the entries do not match the snapshot";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
-        copied = copied.and_all(&page);
+        copied = copied.and_all(archive.hash_switch(), &page);
         add(&page)?;
     }
     Ok(())

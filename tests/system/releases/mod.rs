@@ -4,6 +4,7 @@
 mod documented_paths;
 mod every_service;
 mod formats;
+mod hash_switch;
 pub(crate) mod programs;
 mod stores;
 mod upgrade;
@@ -12,7 +13,13 @@ mod way_back;
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts =
-        [formats::tests(), programs::tests(), stores::tests(), upgrade::tests(), way_back::tests()];
+    let parts = [
+        formats::tests(),
+        hash_switch::tests(),
+        programs::tests(),
+        stores::tests(),
+        upgrade::tests(),
+        way_back::tests(),
+    ];
     parts.into_iter().flatten().collect()
 }

@@ -78,7 +78,7 @@ async fn there_and_back() -> Result<(), Failed> {
 }
 
 /// Starts a cluster of a released program, on stores that it has formatted.
-async fn start(program: &str) -> Result<TestCluster, Failed> {
+pub(super) async fn start(program: &str) -> Result<TestCluster, Failed> {
     let options = Options { program: program.into(), ..options(3) };
     let mut cluster = TestCluster::new(options, |cluster| cluster)?;
     for node in NODES {

@@ -2,7 +2,11 @@
 //!
 //! The hash is the wrapping sum of the hashes of all items. So it depends only on the content, and
 //! decoding a snapshot computes the same value again.
+//!
+//! Version 4 hashes the items of a [`HashedMap`] with XXH3. The other functions here use FNV-1a in
+//! every version, because their results are stored to identify names and requests.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
@@ -10,13 +14,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::paxos::Slot;
-use crate::rsm::Rolling;
+use crate::rsm::{HashFunction, Rolling};
 use crate::wire::codec;
 
-pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
-    let mut hash = Rolling::default();
+/// The encoded size from which an item's hash is kept for its removal. A shorter item is hashed
+/// about as fast as its hash is looked up, and a table can have a million of them.
+const LARGE_ITEM_BYTES: usize = 1 << 10;
+
+pub(super) fn hash_using(function: HashFunction, bytes: &[u8]) -> u64 {
+    let mut hash = Rolling::default().using(function);
     hash.mix(bytes);
     hash.value()
+}
+
+pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
+    hash_using(HashFunction::Fnv, bytes)
 }
 
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {
@@ -33,37 +45,86 @@ pub(super) fn hash_of_encoded(encoded: &[u8]) -> u64 {
 #[derive(Clone, Debug)]
 pub(super) struct HashedMap<K, V> {
     map: BTreeMap<K, V>,
-    hash: u64,
+    /// The result of the last call of `hash`, kept up to date. It is only a cache, so a map need
+    /// not be told of an activation.
+    sum: RefCell<Option<Sum<K>>>,
 }
 
-impl<K: Ord + Serialize, V: Serialize> HashedMap<K, V> {
+/// The sum of the hashes of all items under one function.
+#[derive(Clone, Debug)]
+struct Sum<K> {
+    function: HashFunction,
+    total: u64,
+    /// The hashes of the large items.
+    large: BTreeMap<K, u64>,
+}
+
+impl<K: Clone + Ord + Serialize> Sum<K> {
+    fn add(&mut self, key: &K, value: &impl Serialize) {
+        let encoded = codec::encode(&(key, value));
+        let hash = self.hash_item(&encoded);
+        self.total = self.total.wrapping_add(hash);
+        if encoded.len() >= LARGE_ITEM_BYTES {
+            self.large.insert(key.clone(), hash);
+        }
+    }
+
+    fn subtract(&mut self, key: &K, value: &impl Serialize) {
+        let kept = self.large.remove(key);
+        let hash = kept.unwrap_or_else(|| self.hash_item(&codec::encode(&(key, value))));
+        self.total = self.total.wrapping_sub(hash);
+    }
+
+    fn hash_item(&self, encoded: &[u8]) -> u64 {
+        match self.function {
+            HashFunction::Fnv => hash_of_encoded(encoded),
+            HashFunction::Xxh3 => hash_using(HashFunction::Xxh3, encoded),
+        }
+    }
+}
+
+impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
     pub(super) fn insert(&mut self, key: K, value: V) {
         self.remove(&key);
-        self.hash = self.hash.wrapping_add(hash_of(&(&key, &value)));
+        if let Some(sum) = self.sum.get_mut() {
+            sum.add(&key, &value);
+        }
         self.map.insert(key, value);
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         let value = self.map.remove(key)?;
-        self.hash = self.hash.wrapping_sub(hash_of(&(key, &value)));
+        if let Some(sum) = self.sum.get_mut() {
+            sum.subtract(key, &value);
+        }
         Some(value)
     }
 
     /// Removes the items that fail a test.
     pub(super) fn retain(&mut self, mut test: impl FnMut(&K, &V) -> bool) {
-        for item in self.map.extract_if(.., |key, value| !test(key, value)) {
-            self.hash = self.hash.wrapping_sub(hash_of(&item));
+        for (key, value) in self.map.extract_if(.., |key, value| !test(key, value)) {
+            if let Some(sum) = self.sum.get_mut() {
+                sum.subtract(&key, &value);
+            }
         }
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        self.hash
+    /// Returns the hash of the content. Only the first call with a new function reads the items.
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        let mut cached = self.sum.borrow_mut();
+        cached.take_if(|sum| sum.function != function);
+        let sum = cached.get_or_insert_with(|| {
+            let mut sum = Sum { function, total: 0, large: BTreeMap::new() };
+            self.map.iter().for_each(|(key, value)| sum.add(key, value));
+            sum
+        });
+        sum.total
     }
 }
 
 impl<K, V> Default for HashedMap<K, V> {
     fn default() -> Self {
-        HashedMap { map: BTreeMap::new(), hash: 0 }
+        HashedMap { map: BTreeMap::new(), sum: RefCell::default() }
     }
 }
 
@@ -83,14 +144,58 @@ impl<K: Serialize, V: Serialize> Serialize for HashedMap<K, V> {
 
 impl<'de, K, V> Deserialize<'de> for HashedMap<K, V>
 where
-    K: Ord + Serialize + DeserializeOwned,
-    V: Serialize + DeserializeOwned,
+    K: Ord + DeserializeOwned,
+    V: DeserializeOwned,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let map = BTreeMap::<K, V>::deserialize(deserializer)?;
-        let hash = map.iter().map(|item| hash_of(&item)).fold(0, u64::wrapping_add);
-        Ok(HashedMap { map, hash })
+        Ok(HashedMap { map: BTreeMap::deserialize(deserializer)?, sum: RefCell::default() })
     }
 }
 
 pub(super) type SlotSet = HashedMap<Slot, ()>;
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Fails if the sum keeps the hash of a removed item, or that of the previous function.
+    #[test]
+    fn the_hash_of_a_map_depends_only_on_content_and_function() {
+        let mut rng = fastrand::Rng::with_seed(0);
+        let mut map = HashedMap::<u8, Vec<u8>>::default();
+        for step in 0..400 {
+            let key = rng.u8(..6);
+            match rng.u8(..5) {
+                0 => drop(map.remove(&key)),
+                1 => map.retain(|other, _| *other != key),
+                _ => map.insert(key, vec![rng.u8(..); rng.usize(..2 * LARGE_ITEM_BYTES)]),
+            }
+            let function = if step < 200 { HashFunction::Fnv } else { HashFunction::Xxh3 };
+            let fresh = HashedMap { map: map.map.clone(), sum: RefCell::default() };
+            assert_eq!(map.hash(function), fresh.hash(function), "step {step}");
+        }
+    }
+
+    /// A large value that counts how often it is encoded.
+    struct Counted<'a>(&'a Cell<u32>);
+
+    impl Serialize for Counted<'_> {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            self.0.set(self.0.get() + 1);
+            serializer.serialize_bytes(&[0; LARGE_ITEM_BYTES])
+        }
+    }
+
+    #[test]
+    fn a_large_item_is_not_hashed_again_for_its_removal() {
+        let count = Cell::new(0);
+        let mut map = HashedMap::default();
+        map.insert(1, Counted(&count));
+        assert_ne!(map.hash(HashFunction::Xxh3), 0);
+        count.set(0);
+        map.remove(&1);
+        assert_eq!((map.hash(HashFunction::Xxh3), count.get()), (0, 0));
+    }
+}

@@ -14,7 +14,7 @@ use super::super::moderation::Author;
 use super::super::{ClaimId, Event, Line, Lines};
 use super::hashed::{HashedMap, SlotSet, hash_of};
 use crate::paxos::Slot;
-use crate::rsm::Archive;
+use crate::rsm::{Archive, HashFunction};
 use crate::services::chat::{self, PAGE_BYTES_MAX};
 use crate::text::search::Terms;
 use crate::wire::client::Entry;
@@ -167,8 +167,13 @@ impl History {
         chat::History { entries, next: (next < self.end).then_some(next) }
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&[self.blocks.hash(), self.block_bytes, self.end.0, self.hidden.hash()])
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&[
+            self.blocks.hash(function),
+            self.block_bytes,
+            self.end.0,
+            self.hidden.hash(function),
+        ])
     }
 
     /// Reads one page of entries. Returns them, and the slot at which the next page begins.

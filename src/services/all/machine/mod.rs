@@ -36,7 +36,7 @@ use self::wrapped::{Stored, Wrapped};
 use super::deadline::{self, TimedReply};
 use super::{Answer, Command, Query, Refusal, Reply};
 use crate::paxos::{ClientId, Slot};
-use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
+use crate::rsm::{Archive, Context, Guard, HashFunction, Shortage, StateMachine, TableUsage};
 use crate::services::chat::{self, HistoryAsk};
 use crate::services::lock::Locks;
 use crate::services::lock::version::Version as LockVersion;
@@ -97,7 +97,11 @@ impl StateMachine for All {
                 self.activate_embedded();
                 self.topics.activate(&self.room.history);
             }
-            Version::V4 => self.topics.marks.activate(self.room.history.end()),
+            Version::V4 => {
+                self.topics.marks.activate(self.room.history.end());
+                // The tables hash new rows with the function of the last call.
+                self.state_hash();
+            }
         }
     }
 
@@ -291,15 +295,23 @@ impl StateMachine for All {
     }
 
     fn state_hash(&self) -> Option<u64> {
-        let common =
-            hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]);
-        let of_v2 = || hash_of(&[common, self.topics.hash(), self.room.tables_hash()]);
-        let of_v3 = || hash_of(&(of_v2(), self.room.expiry_clock, self.topics.tables.hash()));
+        let function =
+            if self.version < Version::V4 { HashFunction::Fnv } else { HashFunction::Xxh3 };
+        let common = hash_of(&[
+            self.room.hash(function),
+            self.locks.hash(function),
+            self.polls.hash(function),
+            self.postponed,
+        ]);
+        let of_v2 =
+            || hash_of(&[common, self.topics.hash(function), self.room.tables_hash(function)]);
+        let of_v3 =
+            || hash_of(&(of_v2(), self.room.expiry_clock, self.topics.tables.hash(function)));
         Some(match self.version {
             Version::V1 => common,
             Version::V2 => of_v2(),
             Version::V3 => of_v3(),
-            Version::V4 => hash_of(&[of_v3(), self.topics.marks.hash()]),
+            Version::V4 => hash_of(&[of_v3(), self.topics.marks.hash(function)]),
         })
     }
 
@@ -340,6 +352,8 @@ impl StateMachine for All {
         if version >= Version::V3 {
             self.activate_embedded();
         }
+        // The first hash reads every row, which would otherwise delay a checkpoint under load.
+        self.state_hash();
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ use super::room::{Applied, Room};
 use super::version::Version;
 use super::visitors::{Usage, Visitors};
 use crate::paxos::Slot;
-use crate::rsm::Context;
+use crate::rsm::{Context, HashFunction};
 use crate::wire::service_tag::ROOM;
 
 /// The state of moderation that concerns neither names nor polls nor the reading of lines.
@@ -61,11 +61,11 @@ impl Room {
             tables;
     }
 
-    pub(super) fn tables_hash(&self) -> u64 {
+    pub(super) fn tables_hash(&self, function: HashFunction) -> u64 {
         let Moderation { restricts_polls, notice, hidden_lines } = &self.moderation;
-        let visitors = self.names.visitors.as_ref().map(Visitors::hash);
-        let hidden = (hidden_lines.hash(), self.history.hidden_authors.hash());
-        hash_of(&(restricts_polls, notice, hidden, visitors, self.polls.tables.hash()))
+        let visitors = self.names.visitors.as_ref().map(|visitors| visitors.hash(function));
+        let hidden = (hidden_lines.hash(function), self.history.hidden_authors.hash(function));
+        hash_of(&(restricts_polls, notice, hidden, visitors, self.polls.tables.hash(function)))
     }
 
     /// Shrinks the tables of version 2 that refer to the history below a slot.

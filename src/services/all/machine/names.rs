@@ -13,6 +13,7 @@ use super::hashed::HashedMap;
 use super::look_alikes::{LookAlikes, Role, Shown};
 use super::visitors::{Usage, Visitors};
 use crate::paxos::Slot;
+use crate::rsm::HashFunction;
 
 /// The higher limit on the number of names, which applies to moderators and API tokens.
 const PRIVILEGED_MAX: usize = NAMES_MAX + NAMES_MAX / 10;
@@ -202,8 +203,8 @@ impl Names {
         self.records.len()
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        self.records.hash()
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        self.records.hash(function)
     }
 
     fn check_new(&self, by: &Actor) -> Result<(), Refusal> {

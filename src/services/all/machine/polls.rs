@@ -19,7 +19,7 @@ use super::super::messages::{
 use super::super::{Actor, ClaimId, Event, Name, Poll, Refusal};
 use super::hashed::{HashedMap, hash_of};
 use crate::paxos::Slot;
-use crate::rsm::{Archive, Context};
+use crate::rsm::{Archive, Context, HashFunction};
 
 /// The higher limit on open polls, which applies to moderators.
 const PRIVILEGED_MAX: usize = OPEN_POLLS_MAX + OPEN_POLLS_MAX / 4;
@@ -190,8 +190,8 @@ impl RoomPolls {
         (self.open.len(), self.votes.len(), self.closed.len())
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&[self.open.hash(), self.votes.hash(), self.closed.hash()])
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&[self.open.hash(function), self.votes.hash(function), self.closed.hash(function)])
     }
 
     /// The id of the newest poll, or 0.

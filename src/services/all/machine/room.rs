@@ -17,7 +17,7 @@ use super::moderation::Moderation;
 use super::names::Names;
 use super::polls::RoomPolls;
 use crate::paxos::Slot;
-use crate::rsm::{Archive, Context};
+use crate::rsm::{Archive, Context, HashFunction};
 use crate::services::chat::PAGE_BYTES_MAX;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -106,8 +106,13 @@ impl Room {
         self.cut_tables(first);
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&[self.history.hash(), self.names.hash(), self.polls.hash(), self.keys.hash()])
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&[
+            self.history.hash(function),
+            self.names.hash(function),
+            self.polls.hash(function),
+            self.keys.hash(),
+        ])
     }
 
     /// Returns the first lines from a slot on, and the events among them that hide lines.

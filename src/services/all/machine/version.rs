@@ -12,7 +12,8 @@ pub(super) enum Version {
     /// Keys and producers expire by measured time. Topics get kept events, conditional deletions,
     /// exact gaps and shares. The lock and the poll service have their version 2.
     V3 = 3,
-    /// Tells keys from event topics, and withholds the replaced values of keys.
+    /// Tells keys from event topics, and withholds the replaced values of keys. Tables are hashed
+    /// with XXH3.
     V4 = 4,
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::super::moderation::{Activity, NAMES_PER_BROWSER_MAX};
 use super::super::{Actor, ClaimId, Proof, Refusal, SecretHash};
 use super::hashed::{HashedMap, hash_of};
+use crate::rsm::HashFunction;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Visitors {
@@ -107,8 +108,8 @@ impl Visitors {
         self.names_of(browser, false).chain(self.names_of(browser, true))
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&(self.usage.hash(), self.browsers.hash(), self.is_closed))
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&(self.usage.hash(function), self.browsers.hash(function), self.is_closed))
     }
 
     fn names_of(&self, browser: SecretHash, is_blocked: bool) -> impl Iterator<Item = &Bytes> {

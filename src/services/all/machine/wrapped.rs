@@ -4,14 +4,14 @@
 //! entries, records their slots, and gives the machine a view with only those slots. When the
 //! history is cut, the entries that the machine still needs move from the archive into the state.
 
-use std::cell::OnceCell;
+use std::cell::Cell;
 
 use bytes::Bytes;
 
-use super::hashed::{HashedMap, SlotSet, hash_bytes, hash_of};
+use super::hashed::{HashedMap, SlotSet, hash_of, hash_using};
 use crate::paxos::Slot;
-use crate::rsm::archive::Pages;
 use crate::rsm::{Archive, Context, StateMachine};
+use crate::rsm::{HashFunction, archive::Pages};
 use crate::wire::{codec, service_tag};
 
 /// The maximum number of entries in a page. Each entry costs a separate archive read.
@@ -31,7 +31,7 @@ pub(super) struct Wrapped<M, const TAG: u8> {
     /// The bodies of the cut entries that the machine needs. They directly precede `slots`.
     saved: HashedMap<Slot, Bytes>,
     /// The cached hash of the machine's snapshot, which each step clears.
-    hash: OnceCell<u64>,
+    hash: Cell<Option<(HashFunction, u64)>>,
 }
 
 /// The stored form of a [`Wrapped`]: the machine's snapshot, and the slots of its entries.
@@ -124,9 +124,13 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
         View { slots: &self.slots, saved: &self.saved, archive }
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        let machine = *self.hash.get_or_init(|| hash_bytes(&self.machine.snapshot()));
-        hash_of(&[machine, self.slots.hash().wrapping_add(self.saved.hash())])
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        let machine = match self.hash.get() {
+            Some((cached, hash)) if cached == function => hash,
+            Some(_) | None => hash_using(function, &self.machine.snapshot()),
+        };
+        self.hash.set(Some((function, machine)));
+        hash_of(&[machine, self.slots.hash(function).wrapping_add(self.saved.hash(function))])
     }
 
     /// Returns a value that has the encoding of [`Stored`].
@@ -145,7 +149,7 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
         };
         let mut machine = M::default();
         machine.try_restore(&snapshot)?;
-        Ok(Wrapped { machine, slots, saved, hash: OnceCell::new() })
+        Ok(Wrapped { machine, slots, saved, hash: Cell::default() })
     }
 }
 

@@ -46,8 +46,10 @@ impl Span {
 
     /// Whether the segment is intact, and leads to the extent `to`.
     pub(in crate::storage::archive) fn leads_to(&self, to: Extent) -> bool {
-        let Scan { base, left, fault } = self.scan();
-        fault.is_none() && base.is_some_and(|base| base.and_all(&left.entries) == to)
+        let Scan { base, function, left, fault } = self.scan();
+        let then =
+            |extent: Extent, (slot, body): &(Slot, Bytes)| extent.then_using(function, *slot, body);
+        fault.is_none() && base.is_some_and(|base| left.entries.iter().fold(base, then) == to)
     }
 }
 
@@ -189,7 +191,7 @@ impl Segments {
         let from = from.unwrap_or(cut);
 
         let (mut left, fault) = self.search(from.end..to.end, REPAIR_BYTES_MAX as usize);
-        let is_complete = from.and_all(&left.entries) == to;
+        let is_complete = from.and_all(self.hash_switch, &left.entries) == to;
         if is_complete && fault.is_none() {
             return None;
         }
@@ -199,12 +201,13 @@ impl Segments {
         }
         let path = SEGMENT.path(&self.folder, from.end);
         let what = fault.unwrap_or_else(|| format!("{}: hash mismatch", path.display()));
-        Some(Damage { from, to, left, what })
+        Some(Damage { from, to, hash_switch: self.hash_switch, left, what })
     }
 
     /// Whether all entries between two extents are intact.
     fn leads_from(&self, from: Extent, to: Extent) -> bool {
-        from.and_all(&self.salvage(from.end..to.end, REPAIR_BYTES_MAX as usize).entries) == to
+        let found = self.salvage(from.end..to.end, REPAIR_BYTES_MAX as usize);
+        from.and_all(self.hash_switch, &found.entries) == to
     }
 
     /// Implements [`Repair::rewrite`](crate::rsm::repair::Repair::rewrite).
@@ -215,18 +218,21 @@ impl Segments {
     ) -> io::Result<()> {
         let mut segments: Vec<(Slot, Vec<u8>)> = Vec::new();
         let mut extent = from;
+        let mut last_function = None;
         for (slot, body) in entries {
+            let function = self.hash_switch.function(*slot);
+            let is_switch = last_function.replace(function) != Some(function);
             // Each existing file keeps its first slot, so that one rename replaces it.
             let has_file = self.starts.binary_search(&extent.end).is_ok();
             let is_full = |(_, bytes): &(Slot, Vec<u8>)| {
                 (bytes.len() + segment::entry_bytes(body)) as u64 > self.segment_bytes
             };
-            if has_file || segments.last().is_none_or(is_full) {
-                segments.push((extent.end, segment::header(self.fingerprint, extent)));
+            if has_file || is_switch || segments.last().is_none_or(is_full) {
+                segments.push((extent.end, segment::header(self.fingerprint, extent, function)));
             }
             let (_, bytes) = segments.last_mut().expect("the first entry begins a segment");
             segment::encode(self.fingerprint, *slot, body, bytes);
-            extent = extent.then(*slot, body);
+            extent = extent.then_using(function, *slot, body);
         }
         // The blocks of a damaged file may be wrong.
         self.blocks.clear();

@@ -53,7 +53,7 @@ impl Segments {
             for entry in &mut entries {
                 match entry? {
                     (slot, _) if slot < found.end => (),
-                    (slot, body) if test(found, slot) => found = found.then(slot, body),
+                    (slot, body) if test(found, slot) => found = segment.extend(found, slot, body),
                     _ => return Ok(found),
                 }
             }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{FINGERPRINT, TestArchive, append_and_snapshot, damage, entries, extent, state};
 use crate::paxos::{AcceptorState, Command, Slot};
-use crate::rsm::{Archive, ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{Archive, ArchiveStore, Extent, HashFunction, SnapshotStore};
 use crate::storage::archive::{DiskArchive, segment};
 
 /// Calls a function for each flipped bit of a file, and restores the file afterwards.
@@ -203,7 +203,7 @@ fn a_renamed_file_is_refused() {
 fn entries_out_of_order_are_refused() {
     let case = TestArchive::with_snapshot(25);
     let path = case.segments().remove(0);
-    let mut bytes = segment::header(FINGERPRINT, Extent::default());
+    let mut bytes = segment::header(FINGERPRINT, Extent::default(), HashFunction::Fnv);
     for (slot, body) in [entries(0..1), entries(2..3), entries(1..2)].concat() {
         segment::encode(FINGERPRINT, slot, &body, &mut bytes);
     }

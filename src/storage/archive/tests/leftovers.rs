@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use super::{FINGERPRINT, TestArchive, append_and_snapshot, assert_holds, entries, extent, state};
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{ArchiveStore, Extent, HashFunction, SnapshotStore};
 use crate::storage::archive::file::{SEGMENT, SNAPSHOT};
 use crate::storage::archive::file_system::Os;
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive, segment};
@@ -80,7 +80,7 @@ fn data_after_the_end_is_truncated() {
 fn an_incomplete_segment_does_not_block_appends() {
     for length in 0..=segment::HEADER_BYTES {
         let case = TestArchive::with_snapshot(12);
-        let header = segment::header(FINGERPRINT, extent(12));
+        let header = segment::header(FINGERPRINT, extent(12), HashFunction::Fnv);
         let path = SEGMENT.path(&case.archive(), extent(12).end);
         fs::write(path, &header[..length]).expect("planted");
         assert_goes_on(&case);
@@ -286,7 +286,7 @@ fn recovered_entries_must_continue_the_archive() {
 fn nothing_is_recovered_after_an_undone_cut() {
     let case = TestArchive::with_snapshot(12);
     let path = SEGMENT.path(&case.archive(), extent(12).end);
-    let mut next = segment::header(FINGERPRINT, extent(12));
+    let mut next = segment::header(FINGERPRINT, extent(12), HashFunction::Fnv);
     for (slot, body) in entries(12..14) {
         segment::encode(FINGERPRINT, slot, &body, &mut next);
     }

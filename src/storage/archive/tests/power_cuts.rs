@@ -4,7 +4,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotStore};
 use crate::storage::archive::sim::SimFiles;
 use crate::test_counts::count;
 
@@ -17,7 +17,10 @@ fn run_process(files: &SimFiles, durable: &mut Slot, rng: &mut Rng) -> Result<()
     let mut stored = archive.extent();
     assert!(stored.end >= *durable, "the snapshot of slot {durable} is lost");
     *durable = stored.end;
-    assert_eq!(Extent::default().and_all(&archive.page(Slot(0), usize::MAX)?), stored);
+    assert_eq!(
+        Extent::default().and_all(HashSwitch::NONE, &archive.page(Slot(0), usize::MAX)?),
+        stored
+    );
     while rng.u8(0..4) > 0 && archive.regain()? {}
     loop {
         // A snapshot is stored while later entries are appended already.

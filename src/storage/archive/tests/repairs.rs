@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::repair::{Repair, StoredFile};
-use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotStore};
 use crate::storage::archive::DiskArchive;
 use crate::storage::archive::sim::SimFiles;
 use crate::test_counts::count;
@@ -46,7 +46,7 @@ fn a_repair_loses_no_intact_entry_and_restores_all_others() {
         archive.append(&all).expect("appended");
         archive.store(Slot(60), archive.extent(), b"state").expect("stored");
         let (cut, kept) = all.split_at(if rng.bool() { 0 } else { rng.usize(0..29) });
-        let base = Extent::default().and_all(cut);
+        let base = Extent::default().and_all(HashSwitch::NONE, cut);
         for _ in 0..rng.u8(1..5) {
             let path = rng.choice(files.paths(".seg")).expect("a segment");
             files.damage(&path, rng);

@@ -56,7 +56,12 @@ fn backup_of(commands: &[Bytes], cut: Option<u64>) -> (Vec<u8>, Erased) {
         let client = ClientId(1);
         let number = RequestNumber(slot);
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 9, body };
-        executor.apply(Slot(slot), &paxos::Command::Request(request));
+        // The first entry is hashed with FNV-1a, and the others with XXH3.
+        let command = match slot {
+            2 => paxos::Command::SwitchHash(Vec::new(), request),
+            _ => paxos::Command::Request(request),
+        };
+        executor.apply(Slot(slot), &command);
     }
     if let Some(first) = cut {
         executor.apply(executor.applied(), &paxos::Command::Retain(Retain::Before(Slot(first))));

@@ -38,11 +38,19 @@ impl StateMachine for Counter {
     }
 }
 
+/// The slot whose command switches the hash function.
+const SWITCH_SLOT: u64 = 12;
+
 /// The command of a slot. Its time is 1000 ms after the slot's number.
 fn request(slot: u64) -> Command {
     let Command::Request(request) = command(slot + 1) else { unreachable!("a request") };
     let body = Bytes::from(format!("command {slot}"));
-    Command::Request(Request { time_ms: 1000 + slot, body, ..request })
+    let request = Request { time_ms: 1000 + slot, body, ..request };
+    if slot == SWITCH_SLOT {
+        Command::SwitchHash(Vec::new(), request)
+    } else {
+        Command::Request(request)
+    }
 }
 
 /// The executor of a node that has applied everything below a slot.
@@ -83,6 +91,7 @@ impl Content {
         wal.commit(&[Record::Accepted(run), Record::Decided(end)]).expect("written");
         if let Some(executor) = snapshot.map(executed) {
             let snapshot = executor.snapshot();
+            shelf.set_hash_switch(snapshot.hash_switch());
             shelf.append(&executor.archive().page(Slot(0), usize::MAX)).expect("written");
             let state = codec::encode(&snapshot);
             shelf.store(snapshot.applied, snapshot.archive, &state).expect("written");
@@ -146,10 +155,12 @@ fn an_accepted_change_needs_a_majority_of_the_new_members_too() {
 
 /// Flips a bit in the archive entry of a slot.
 fn damage(store: &Path, slot: u64) {
-    let segment = store.join("archive/00000000000000000000.seg");
+    let start = if slot < SWITCH_SLOT { 0 } else { SWITCH_SLOT };
+    let segment = store.join(format!("archive/{start:020}.seg"));
     let mut bytes = fs::read(&segment).expect("reads");
     let command = format!("command {slot}");
-    let at = bytes.windows(9).position(|it| it == command.as_bytes()).expect("an entry");
+    let at =
+        bytes.windows(command.len()).position(|it| it == command.as_bytes()).expect("an entry");
     bytes[at] ^= 1;
     fs::write(&segment, bytes).expect("writes");
 }
@@ -168,6 +179,22 @@ fn damaged_archives_complete_each_other() {
     let (recovered, header) = back_up(&[&one, &other]).expect("a backup");
     assert_eq!((recovered.entries, header.snapshot.machine), (2, state_at(7).machine));
     assert!(recovered.incomplete.is_some_and(|why| why.contains("no history before slot 5")));
+}
+
+/// Fails if the replay, the repair, the search for lost entries or the copy of the archive uses one
+/// hash function for all entries.
+#[test]
+fn damaged_archives_complete_each_other_across_the_hash_switch() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let content =
+        |node| Content { node, decided: 15..17, snapshot: Some(15), ..Content::default() };
+    let [one, other] = [0, 1].map(|node| content(node).write(folder.path()));
+    [11, 13].into_iter().for_each(|slot| damage(&one, slot));
+    damage(&other, 14);
+    let (recovered, header) = back_up(&[&one, &other]).expect("a backup");
+    assert_eq!((recovered.entries, header.snapshot), (17, state_at(17)));
+    damage(&other, 11);
+    assert_eq!(back_up(&[&one, &other]).expect("a backup").0.entries, 17 - SWITCH_SLOT);
 }
 
 /// Fails if a backup is made without the newest entry: no store could be restored from it.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::hashed::{HashedMap, hash_of};
 use super::{RoomPolls, Vote};
-use crate::rsm::Context;
+use crate::rsm::{Context, HashFunction};
 use crate::services::all::messages::{ClosedBy, PollId};
 use crate::services::all::moderation::Author;
 use crate::services::all::{ClaimId, Poll, Refusal, SecretHash};
@@ -23,8 +23,12 @@ pub(crate) struct PollTables {
 }
 
 impl PollTables {
-    pub(crate) fn hash(&self) -> u64 {
-        hash_of(&[self.browsers.hash(), self.askers.hash(), self.hidden.hash()])
+    pub(crate) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&[
+            self.browsers.hash(function),
+            self.askers.hash(function),
+            self.hidden.hash(function),
+        ])
     }
 
     pub(super) fn forget_browsers(&mut self, id: PollId) {

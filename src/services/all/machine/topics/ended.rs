@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::hashed::HashedMap;
 use crate::paxos::Slot;
+use crate::rsm::HashFunction;
 use crate::services::all::topics::{TOPICS_MAX, matches};
 
 const ROWS_MAX: usize = 2 * TOPICS_MAX;
@@ -72,8 +73,8 @@ impl EndedTopics {
         self.0.values().map(end_of).max().unwrap_or_default()
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        self.0.hash()
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        self.0.hash(function)
     }
 
     fn insert(&mut self, topic: String, row: Ended) {

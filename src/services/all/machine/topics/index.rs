@@ -18,6 +18,7 @@ use super::cut_tail::CutTail;
 use super::kept::KeptEvents;
 use super::runs::Runs;
 use crate::paxos::Slot;
+use crate::rsm::HashFunction;
 use crate::services::all::topics::{Event, Selection, TOPICS_MAX, matches};
 use crate::wire::service_tag::{CHAT, ROOM};
 
@@ -231,9 +232,9 @@ impl Index {
         tracks.iter().filter_map(of_track).max()
     }
 
-    pub(super) fn hash(&self) -> u64 {
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
         let Index { topics, room, runs, bytes, forgotten } = self;
-        hash_of(&(topics.hash(), room, runs.hash(), bytes, forgotten))
+        hash_of(&(topics.hash(function), room, runs.hash(), bytes, forgotten))
     }
 
     /// Returns a track with one more entry. The entries before that one have this size.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::super::hashed::{HashedMap, hash_of};
 use super::shares::{Growth, Shares};
 use crate::paxos::Slot;
+use crate::rsm::HashFunction;
 use crate::services::all::Name;
 use crate::services::all::topics::{Event, KEPT_BYTES_MAX};
 
@@ -67,7 +68,7 @@ impl KeptEvents {
         self.bytes
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&(self.events.hash(), self.bytes, self.shares.hash()))
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&(self.events.hash(function), self.bytes, self.shares.hash(function)))
     }
 }

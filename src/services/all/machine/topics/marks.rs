@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::hashed::{HashedMap, hash_of};
 use crate::paxos::Slot;
+use crate::rsm::HashFunction;
 use crate::services::all::topics::{Origin, REPLACED_TTL_MS};
 
 /// The log time during which replacements join one batch. A value may expire this much early.
@@ -103,8 +104,8 @@ impl KeyMarks {
         }
     }
 
-    pub(in super::super) fn hash(&self) -> u64 {
-        hash_of(&(self.since, self.keys.hash()))
+    pub(in super::super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&(self.since, self.keys.hash(function)))
     }
 }
 

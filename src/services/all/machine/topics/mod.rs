@@ -40,7 +40,7 @@ use super::All;
 use super::hashed::hash_of;
 use super::history::History;
 use crate::paxos::Slot;
-use crate::rsm::Archive;
+use crate::rsm::{Archive, HashFunction};
 use crate::services::all::topics::{Event, EventHead, Origin, ProducerId};
 use crate::wire::service_tag::TOPIC;
 
@@ -145,16 +145,16 @@ impl Topics {
     }
 
     /// Returns the hash of the state of version 2.
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&(self.index.hash(), self.producers.hash(), &self.times))
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&(self.index.hash(function), self.producers.hash(function), &self.times))
     }
 }
 
 impl TopicTables {
-    pub(super) fn hash(&self) -> u64 {
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
         let TopicTables { is_active, kept, ended, topic_shares, producer_shares } = self;
-        let shares = [topic_shares.hash(), producer_shares.hash()];
-        hash_of(&(is_active, kept.hash(), ended.hash(), shares))
+        let shares = [topic_shares.hash(function), producer_shares.hash(function)];
+        hash_of(&(is_active, kept.hash(function), ended.hash(function), shares))
     }
 }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::hashed::HashedMap;
 use crate::paxos::Slot;
+use crate::rsm::HashFunction;
 use crate::services::all::topics::{PRODUCER_TTL_MS, ProducerId, Refusal};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -102,8 +103,8 @@ impl Producers {
         self.slots.len()
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        self.records.hash()
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        self.records.hash(function)
     }
 
     fn find(&self, producer: ProducerId) -> Option<(&Slot, &Record)> {

@@ -4,7 +4,7 @@
 //! encodes and merges all of it at once, which is several times faster with a list for each track
 //! than with one tree.
 //!
-//! Invariant: the encoding and the hash are those of a `HashedMap<(id, end), start>`.
+//! Invariant: the encoding and the FNV-1a hash are those of a `HashedMap<(id, end), start>`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -122,6 +122,7 @@ impl From<Vec<Row>> for Runs {
 mod tests {
     use super::super::super::hashed::HashedMap;
     use super::*;
+    use crate::rsm::HashFunction;
     use crate::wire::codec;
 
     type Released = HashedMap<(Slot, Slot), Slot>;
@@ -176,7 +177,7 @@ mod tests {
                 }
             }
             assert_eq!(codec::encode(&runs), codec::encode(&released), "step {step}");
-            assert_eq!(runs.hash(), released.hash(), "step {step}");
+            assert_eq!(runs.hash(), released.hash(HashFunction::Fnv), "step {step}");
         }
     }
 }

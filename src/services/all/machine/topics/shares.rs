@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::super::hashed::{HashedMap, hash_bytes, hash_of};
+use crate::rsm::HashFunction;
 use crate::services::all::Name;
 
 /// A name's share is a tenth of the limit.
@@ -45,7 +46,7 @@ impl Growth {
     }
 }
 
-impl<K: Ord + Serialize> Shares<K> {
+impl<K: Clone + Ord + Serialize> Shares<K> {
     pub(super) fn has_room(&self, name: &Name, growth: Growth) -> bool {
         if growth.is_within_limit() {
             return true;
@@ -71,8 +72,8 @@ impl<K: Ord + Serialize> Shares<K> {
         }
     }
 
-    pub(super) fn hash(&self) -> u64 {
-        hash_of(&[self.rows.hash(), self.sizes.hash()])
+    pub(super) fn hash(&self, function: HashFunction) -> u64 {
+        hash_of(&[self.rows.hash(function), self.sizes.hash(function)])
     }
 
     fn size_of(&self, name: u64) -> usize {

@@ -234,7 +234,7 @@ impl Topics {
     /// Whether a name may add a row to a table. Version 2 has no shares, and so no reserve.
     fn has_room<K>(&self, shares: &Shares<K>, name: &Name, growth: Growth) -> bool
     where
-        K: Ord + serde::Serialize,
+        K: Clone + Ord + serde::Serialize,
     {
         if self.tables.is_active { shares.has_room(name, growth) } else { growth.is_within_limit() }
     }
