@@ -80,6 +80,12 @@ pub(crate) fn date(since: std::time::Duration) -> String {
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since.min(DATE_MAX)).to_string()
 }
 
+/// Formats a nonempty range by its first and last number: `4` for `4..5`, and `4-6` for `4..7`.
+pub(crate) fn inclusive(range: std::ops::Range<u64>) -> String {
+    let (first, last) = (range.start, range.end.saturating_sub(1));
+    if first < last { format!("{first}-{last}") } else { first.to_string() }
+}
+
 /// Converts a file to UTF-8 with LF line ends, and rejects invalid UTF-8 and zero bytes.
 ///
 /// # Errors

@@ -101,7 +101,7 @@ async fn narrow_status() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the line names the end of the range, if the column changes, or if the line appears
+/// Fails if the line or the column names the end of the range, or if the line appears
 /// without a hole or in the output that scripts parse.
 async fn hole() -> Result<(), Failed> {
     let cluster = TestCluster::chat_alone(1, &["--leave-slot-empty=1"]).await?;
@@ -113,9 +113,12 @@ async fn hole() -> Result<(), Failed> {
     let mut blocked = blocked.stdin(Stdio::piped()).stdout(Stdio::null()).start()?;
     blocked.stdin.take().ok_or("a pipe")?.write_all(b"two\n")?;
     let table =
-        until("the hole", async || Ok(Some(status("")?).filter(|it| it.contains(" 1..2 "))));
+        until("the hole", async || Ok(Some(status("")?).filter(|it| it.contains("missing"))));
     let table = table.await?;
     assert!(table.lines().any(|line| line == "node 0 is missing slot 1"), "{table}");
+    let words = |row: usize| table.lines().nth(row).unwrap_or_default().split_whitespace();
+    assert!(words(0).zip(words(1)).any(|cell| cell == ("HOLES", "1")), "{table}");
+    assert!(status("--json")?.contains(r#""holes":[[1,2]]"#));
     for flags in ["--json", "--holes"] {
         assert!(!status(flags)?.contains("missing"), "{flags}");
     }

@@ -1,5 +1,5 @@
-//! Describes the holes in the members' logs in words, because the half-open ranges in the `HOLES`
-//! column are easy to misread.
+//! Describes the holes in the members' logs in words, because a narrow terminal omits the `HOLES`
+//! column.
 
 use crate::client::admin::MemberReport;
 use crate::paxos::Slot;
