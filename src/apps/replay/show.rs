@@ -147,7 +147,7 @@ fn message(message: &Message) -> String {
     format!("{kind} {rest}")
 }
 
-fn record(record: &Record) -> String {
+pub(crate) fn record(record: &Record) -> String {
     match record {
         Record::Promised(ballot) => format!("Promised {ballot}"),
         Record::Accepted(accepted) => format!("Accepted {}", run(accepted)),

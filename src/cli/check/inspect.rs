@@ -1,20 +1,24 @@
 //! `indelible inspect`: shows the content of a store offline.
 
+mod records;
+
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 use serde_json::json;
 
+use crate::apps::replay::texts;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths;
 use crate::cli::common::shell::quote_os;
+use crate::node::trace::{annotation, wording};
 use crate::node::{self, Pace};
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
 use crate::services::hosted::BoxedMachine;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::wal::{self, Contents};
-use crate::text::invocation::PROGRAM;
+use crate::text::{self, invocation::PROGRAM};
 
 /// Read the store of a stopped member.
 ///
@@ -24,9 +28,19 @@ use crate::text::invocation::PROGRAM;
 /// directory.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
+Records:
+  Promised 1.2              the member promised ballot 1.2 (round 1 of node 2)
+  Accepted 1.2 slot 7 [..]  it voted for this command in slot 7, in ballot 1.2
+  Learned slot 7 [..]       it fetched this decided command from a peer
+  Decided 8                 all slots below 8 are decided
+  Trimmed 5                 a snapshot replaced the slots below 5
+  -- fsync                  the commit ends; its records shared this fsync
+The other records track the members and their stores.
+
 Examples:
   indelible inspect /var/lib/indelible/0
-  indelible inspect /var/lib/indelible/0 --entries    # print the chat messages")]
+  indelible inspect /var/lib/indelible/0 --entries    # print the chat messages
+  indelible inspect /var/lib/indelible/0 --records    # print the write-ahead log")]
 pub(crate) struct InspectArgs {
     /// Store directory
     #[arg(value_name = "STORE")]
@@ -39,7 +53,12 @@ pub(crate) struct InspectArgs {
     /// to be decided
     #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
     held: bool,
-    /// Print the result as one JSON object. Has no effect with --entries or --held
+    /// Print the write-ahead log in order, with a line for each record. A record that holds several
+    /// slots has a line for each slot
+    #[arg(long, env = "INDELIBLE_RECORDS", conflicts_with_all = ["entries", "held"])]
+    records: bool,
+    /// Print the result as one JSON object, or as one object per line with --records. Has no effect
+    /// with --entries or --held
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
 }
@@ -58,6 +77,11 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
         );
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
     })?;
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    if args.records {
+        let printed = records::print(&mut out, storage.wal.records(), service, args.json);
+        return printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error));
+    }
     let (machine, state) = (service.machine, storage.wal.state());
     // Replay the log up to its mark, below which every slot is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
@@ -70,15 +94,14 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
         Err(error) => return Err(error.into()),
     };
     let store = &storage.wal;
-    let mut out = io::BufWriter::new(io::stdout().lock());
     let printed = if args.held {
         print_held(&mut out, service, &executor, &state)
     } else if args.entries {
         print_entries(&mut out, service, &executor, executor.applied())
     } else if args.json {
-        print_json(&mut out, store, &state, &executor)
+        print_json(&mut out, service, store, &state, &executor)
     } else {
-        print_text(&mut out, store, &state, (&executor, has_state), is_dropped)
+        print_text(&mut out, service, store, &state, (&executor, has_state), is_dropped)
     };
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
     // An unreadable archive page looks empty and cuts the output short, so report the error now.
@@ -149,6 +172,7 @@ fn print_held(
 
 fn print_json(
     out: &mut impl Write,
+    service: &ServiceSpec,
     store: &Contents,
     state: &AcceptorState,
     executor: &Executor<BoxedMachine>,
@@ -160,7 +184,7 @@ fn print_json(
             "slot": slot.0,
             "round": vote.ballot.map(|ballot| ballot.round),
             "owner": vote.ballot.map(|ballot| ballot.node.0),
-            "command": describe(&vote.command),
+            "command": describe(&vote.command, service),
         })
     });
     let value = json!({
@@ -184,6 +208,7 @@ fn print_json(
 
 fn print_text(
     out: &mut impl Write,
+    service: &ServiceSpec,
     store: &Contents,
     state: &AcceptorState,
     (executor, has_state): (&Executor<BoxedMachine>, bool),
@@ -214,49 +239,18 @@ fn print_text(
     }
     for (slot, vote) in state.votes(decided) {
         let ballot = vote.ballot.map_or("learnt".to_owned(), |ballot| format!("in {ballot}"));
-        writeln!(out, "accepted   slot {slot} {ballot}: {}", describe(&vote.command))?;
+        writeln!(out, "accepted   slot {slot} {ballot}: {}", describe(&vote.command, service))?;
     }
     for (from, to) in holes(executor, state) {
-        writeln!(out, "hole       {from}..{to}")?;
+        writeln!(out, "hole       {}", text::inclusive(from.0..to.0))?;
     }
     let took = recovery.took.as_secs_f64() * 1000.0;
     writeln!(out, "read       {} records, {} bytes, {took:.1} ms", recovery.records, recovery.bytes)
 }
 
-fn describe(command: &Command) -> String {
-    match command {
-        Command::Noop => "no-op".to_owned(),
-        Command::End(client) => format!("end of session {client}"),
-        Command::Wake(time_ms) => format!("wake at {time_ms} ms"),
-        Command::SetTime(time_ms) => format!("set time back to {time_ms} ms"),
-        Command::Members(members) => format!("members {members}"),
-        Command::Activate(version) => format!("activate version {version}"),
-        Command::Retain(order) => order.to_string(),
-        Command::TimeCheck(check) => check.to_string(),
-        Command::Request(request) => {
-            format!(
-                "request {} of {}, {} bytes",
-                request.number,
-                request.client,
-                request.body.len()
-            )
-        }
-        Command::SwitchHash(left, request) => {
-            let plain = if left.is_empty() {
-                Command::Request(request.clone())
-            } else {
-                Command::RequestAfter(left.clone(), request.clone())
-            };
-            format!("{}, hash switch", describe(&plain))
-        }
-        Command::RequestAfter(left, request) => format!(
-            "end of {} sessions, request {} of {}, {} bytes",
-            left.len(),
-            request.number,
-            request.client,
-            request.body.len()
-        ),
-    }
+/// Describes a command as a replay does: in one line, with long texts shortened.
+fn describe(command: &Command, service: &ServiceSpec) -> String {
+    wording::command_label(&annotation::describe(command, texts::of(service)).text)
 }
 
 #[cfg(test)]

@@ -227,7 +227,7 @@ fn last<T>(items: Vec<T>, convert: impl Fn(T) -> Value) -> Vec<Value> {
     items.into_iter().skip(skipped).map(convert).collect()
 }
 
-fn describe(command: &Command, text_of: TextOf) -> Description {
+pub(crate) fn describe(command: &Command, text_of: TextOf) -> Description {
     let text = match command {
         Command::Request(request)
         | Command::RequestAfter(_, request)

@@ -12,6 +12,7 @@ mod diagnosis;
 mod environment;
 mod extremes;
 mod first_steps;
+mod inspect;
 mod local_cluster;
 mod local_command;
 mod readme;
@@ -35,6 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         environment::tests(),
         extremes::tests(),
         first_steps::tests(),
+        inspect::tests(),
         local_cluster::tests(),
         local_command::tests(),
         readme::tests(),
