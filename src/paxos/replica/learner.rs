@@ -36,6 +36,22 @@ pub(crate) struct Learner {
     served: BTreeMap<NodeId, ServedChunk>,
     /// Trimmed commands with their first slot, for each peer whose request comes next.
     pub(super) loaded: BTreeMap<NodeId, (Slot, Vec<Command>)>,
+    pub(super) fetched: Fetched,
+}
+
+/// The slots that catch-up has fetched since the start, for logs and metrics.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Fetched {
+    /// The number of slots from each peer.
+    pub(crate) by_peer: BTreeMap<NodeId, u64>,
+    /// The slot after the last fetched slot.
+    pub(crate) end: Slot,
+}
+
+impl Fetched {
+    pub(crate) fn total(&self) -> u64 {
+        self.by_peer.values().sum()
+    }
 }
 
 /// The sizes of full catch-up chunks that adapt to the link. A smaller chunk says nothing about the
@@ -73,6 +89,7 @@ impl Learner {
             source: SnapshotSource::default(),
             served: BTreeMap::new(),
             loaded: BTreeMap::new(),
+            fetched: Fetched::default(),
         }
     }
 
@@ -89,6 +106,7 @@ impl Learner {
             source: _,
             served: _,
             loaded: _,
+            fetched: _,
         } = self;
         let lately = asked.map(|asked| (asked.peer, asked.first, asked.contact_at == now));
         format!("{decided} {ahead:?} {lately:?} {stranded:?} {trimmed_by:?}")
@@ -283,6 +301,8 @@ impl Learner {
             first < self.decided && self.decided <= limit,
             "catch-up advances within its limit"
         );
+        *self.fetched.by_peer.entry(from).or_default() += commands.len() as u64;
+        self.fetched.end = self.decided;
         // Values that are on disk already need no second record; the decided mark will cover them.
         let held = |(slot, command): (u64, &_)| {
             state.vote(Slot(slot)).is_some_and(|vote| vote.command == *command)

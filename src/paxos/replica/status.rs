@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Replica;
+use super::learner::Fetched;
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
 use crate::paxos::command::ClientId;
 use crate::paxos::config::Config;
@@ -159,6 +160,11 @@ impl Replica {
     #[must_use]
     pub fn lag(&self) -> u64 {
         self.learner.lag()
+    }
+
+    /// The slots that this node has fetched from its peers since it started.
+    pub(crate) fn fetched(&self) -> &Fetched {
+        &self.learner.fetched
     }
 
     /// Whether this node could vote for the next proposal of its leader: it has accepted or decided

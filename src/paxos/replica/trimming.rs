@@ -129,6 +129,8 @@ impl Replica {
         // A replica without a state can apply nothing, and waits for a snapshot.
         if !self.is_stopped() && !self.lacks_state() {
             self.on_catch_up(self.config.node, chunk, &mut fx);
+            // These slots came from no peer.
+            self.learner.fetched.by_peer.remove(&self.config.node);
         }
         fx
     }

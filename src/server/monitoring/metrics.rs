@@ -167,6 +167,11 @@ fn log(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         "Number of slots that other members have decided but this node has not applied.",
         stats.missing_slots,
     )?;
+    page.counter(
+        "indelible_fetched_slots_total",
+        "Total number of decided slots fetched from other members by learner sync.",
+        stats.counts.fetched_slots,
+    )?;
     let damage = stats.damage;
     page.gauge(
         "indelible_history_damaged",

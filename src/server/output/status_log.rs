@@ -1,5 +1,6 @@
-//! Log lines about changes of a node's state: views, leadership and transfers, each logged once.
+//! Log lines about changes of a node's state: views, leadership, transfers and catch-ups.
 
+mod catch_up;
 pub(super) mod step_down;
 mod takeover;
 
@@ -11,6 +12,7 @@ use crate::node::trace::wording::step_down_reason;
 use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure};
 use crate::rsm::versions::FIRST_VERSION;
 use crate::server::erased::ServerNode;
+use catch_up::CatchUpLog;
 use step_down::Evidence;
 
 const LOG_TARGET: &str = "indelible::server::status_log";
@@ -36,6 +38,7 @@ pub(crate) struct StatusLog {
     /// The number of transfers that had to be repeated.
     repeated_transfers: u64,
     is_transfer_failing: bool,
+    catch_up: CatchUpLog,
     /// The number of handovers because of a slow disk.
     handovers: u64,
     /// The active version of the service.
@@ -60,6 +63,7 @@ impl StatusLog {
         replica.disputed_peers().for_each(|peer| self.log_dispute(peer));
         self.log_repeated_transfers(node.repeated_transfers());
         self.log_transfer(node);
+        self.catch_up.log(replica);
         let was_failing = self.is_transfer_failing;
         self.is_transfer_failing = node.is_transfer_failing();
         if self.is_transfer_failing && !was_failing {
@@ -150,7 +154,8 @@ impl StatusLog {
     /// Logs that a snapshot transfer from another node begins or ends.
     fn log_transfer(&mut self, node: &ServerNode) {
         let source = node.transfer().map(|transfer| transfer.from);
-        if source == self.transfer {
+        // The download ends before its snapshot is installed, and so before the position changes.
+        if source == self.transfer || node.is_installing() {
             return;
         }
         match source {
@@ -171,6 +176,10 @@ impl StatusLog {
                 "receiving a snapshot from node {from}, whose log no longer contains the slots \
                  that this node is missing"
             ),
+            // A witness applies nothing, so it has no position to report.
+            None if node.replica().config().is_witness() => {
+                tracing::info!(target: LOG_TARGET, "snapshot transfer ended");
+            }
             None => {
                 let (below, applied) = (node.replica().state().trimmed(), node.applied());
                 tracing::info!(

@@ -124,6 +124,7 @@ impl StatsRecorder {
             let before = counters.leader.replace(leader);
             counters.counts.leader_changes += u64::from(before.is_some_and(|it| it != leader));
         }
+        counters.counts.fetched_slots = replica.fetched().total();
         let is_witness = status.role == Role::Witness;
         let unapplied = if is_witness { 0 } else { status.decided.since(status.applied) };
         if replica.keeps_up() {

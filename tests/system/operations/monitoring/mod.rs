@@ -1,6 +1,7 @@
 //! Tests of a node's monitoring interfaces: the HTTP port, systemd notifications, and JSON logs.
 
 mod alerts;
+mod catch_up;
 mod prometheus;
 
 use std::os::linux::net::SocketAddrExt;
@@ -32,11 +33,12 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
     ];
     tests.extend(alerts::tests());
+    tests.extend(catch_up::tests());
     tests
 }
 
 /// All metrics, in the order of `/metrics`. Alerts and dashboards depend on these names.
-const METRICS: [&str; 55] = [
+const METRICS: [&str; 56] = [
     "indelible_info gauge",
     "indelible_certificate_expiry_timestamp_seconds gauge",
     "indelible_certificate_reload_failed gauge",
@@ -51,6 +53,7 @@ const METRICS: [&str; 55] = [
     "indelible_decided_slot gauge",
     "indelible_applied_slot gauge",
     "indelible_missing_slots gauge",
+    "indelible_fetched_slots_total counter",
     "indelible_history_damaged gauge",
     "indelible_history_lost gauge",
     "indelible_repairs_total counter",
