@@ -17,6 +17,11 @@ use crate::paxos::{
     Timing, Wal,
 };
 
+/// Returns the timeouts. Without jitter and with 80 ticks, they are easy to predict.
+fn timing() -> Timing {
+    Timing { jitter_ticks: 0, ..Timing::from_election(80) }
+}
+
 /// A running node: the core, its persister, and the last applied request of each client.
 #[derive(Debug)]
 struct RunningNode {
@@ -94,9 +99,7 @@ impl SceneCluster {
     pub(super) fn restart(&mut self, node: NodeId) -> Result<String, Box<dyn Error>> {
         let index = usize::from(node.0);
         let members = self.founders as u16;
-        // Without jitter and with 80 ticks, the times in scripts are easy to predict.
-        let timing = Timing { jitter_ticks: 0, ..Timing::from_election(80) };
-        let mut config = Config::new(node, Incarnation(1), members, timing);
+        let mut config = Config::new(node, Incarnation(1), members, timing());
         config.limits = self.limits;
         config.skip_slots = self.skip_slots.clone();
         config.recalls = self.recalls;
@@ -298,6 +301,23 @@ impl SceneCluster {
             out += &self.deliver(&all);
         }
         panic!("messages are still in flight after 100 rounds of delivery");
+    }
+
+    /// Lets time pass at all running nodes, and settles after each heartbeat interval. One long
+    /// tick would make the followers time out, although their leader is alive.
+    pub(super) fn run(&mut self, ticks: u64) -> Result<String, String> {
+        let interval = timing().heartbeat_ticks;
+        let mut out = String::new();
+        for passed in (0..ticks).step_by(interval as usize) {
+            let elapsed = interval.min(ticks - passed);
+            self.timeline.begin_wave();
+            for node in self.living() {
+                out += &self.turn(node, vec![Input::Tick { elapsed }]);
+            }
+            out += &self.settle();
+            self.check_size()?;
+        }
+        Ok(out)
     }
 
     pub(super) fn lose(&mut self, filter: &Filter) -> String {

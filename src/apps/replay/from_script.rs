@@ -17,7 +17,7 @@ use crate::text;
 /// Fails if the file is not text, or if a command is invalid. The error names the line.
 pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     let text = text::decode(file).map_err(|error| error.to_string())?;
-    let commands = commands(&text)?;
+    let commands = commands(&text, Blocks::Blank)?;
     if commands.lines().all(|line| line.trim().is_empty() || line.starts_with('#')) {
         return Err(
             "the scene script has no commands; start with a command such as `cluster 3`".to_owned()
@@ -38,9 +38,35 @@ pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     Ok(format!("{}\n{scene}", json!({ "chapter": "Scenes" })))
 }
 
-/// Returns the script without the output that golden tests record after `---`. Each line keeps its
-/// number. Comments begin with `#` in the first column.
-fn commands(text: &str) -> Result<String, String> {
+/// Runs a script, and returns it with the output of its commands after each `---`, and at its end.
+///
+/// # Errors
+///
+/// Fails like [`lines`].
+pub(crate) fn transcript(file: &[u8]) -> Result<String, String> {
+    // Only this run knows the line of an error, because the next one lacks the recorded output.
+    lines("", file)?;
+    let text = text::decode(file).map_err(|error| error.to_string())?;
+    let mut commands = commands(&text, Blocks::Empty)?;
+    let last = commands.lines().rfind(|line| !line.is_empty() && !line.starts_with('#'));
+    if last != Some("---") {
+        commands = format!("{}\n---\n", commands.trim_end());
+    }
+    goldenscript::generate(&mut Script::default(), &commands).map_err(|it| plain(&it.to_string()))
+}
+
+/// The replacement for a block of recorded output.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Blocks {
+    /// Blank lines, so that each line keeps its number.
+    Blank,
+    /// The `---` alone, after which the runner writes the new output.
+    Empty,
+}
+
+/// Returns the script without the output that golden tests record after `---`. Comments begin with
+/// `#` in the first column.
+fn commands(text: &str, blocks: Blocks) -> Result<String, String> {
     let (mut commands, mut is_output) = (String::new(), false);
     for (number, line) in (1..).zip(text.lines()) {
         let word = line.split([' ', '\t']).next().unwrap_or_default();
@@ -58,8 +84,11 @@ fn commands(text: &str) -> Result<String, String> {
         {
             return Err(format!("line {number}: `!` is not supported in a scene script"));
         }
-        is_output = (is_output || line == "---") && !line.is_empty();
+        let begins_output = !is_output && line == "---";
+        is_output = (is_output || begins_output) && !line.is_empty();
         match line.strip_prefix("//") {
+            _ if begins_output && blocks == Blocks::Empty => commands += line,
+            _ if is_output && blocks == Blocks::Empty => continue,
             _ if is_output => (),
             Some(comment) => commands += &format!("#{comment}"),
             None => commands += line,
@@ -150,6 +179,8 @@ mod tests {
             ),
             ("cluster 3\ntick n0 20 to=n1\n", "line 2: `tick` has no setting `to=`"),
             ("cluster 3\ntick 20\n", "line 2: expected a node"),
+            ("cluster 3\nrun\n", "line 2: expected `run TICKS`"),
+            ("cluster 3\nrun 10001\n", "line 2: expected a number from 0 to 10000"),
             ("cluster 3\npropose n0\n", "line 2: expected a request"),
             (
                 "cluster 3\ndrop n1\n",
@@ -194,14 +225,46 @@ mod tests {
         }
     }
 
-    /// Fails if a golden script is refused as a scene, or if the manual lacks a command.
+    /// Fails if `run` lets a live leader time out, or elects no successor for a dead one.
+    #[test]
+    fn run_elects_and_keeps_a_leader() {
+        let script = "(cluster 3)\n(run 300)\nstatus\ncrash n0\n(run 300)\nstatus\nrun 5";
+        let text = transcript(script.as_bytes()).expect("plays");
+        let leaders = text.lines().filter(|line| line.contains(" leads "));
+        let leaders = Vec::from_iter(leaders.filter_map(|line| line.split(" decided").next()));
+        assert_eq!(leaders, ["n0  leads     promised 0.0", "n1  leads     promised 0.1"]);
+        assert!(text.contains("n2  tick            5\n"), "{text}");
+    }
+
+    /// Fails if the step of the first comment has no nodes, and so a quorum of one.
+    #[test]
+    fn a_leading_comment_shows_the_cluster() {
+        let played = lines("mine", b"# Three nodes.\ncluster 3\n").expect("plays");
+        let moments = played.lines().map(|line| serde_json::from_str(line).expect("JSON"));
+        let moments: Vec<serde_json::Value> = moments.collect();
+        let step_of = |key| moments.iter().find(|it| it.get(key).is_some()).map(|it| &it["t"]);
+        assert_eq!(step_of("cluster"), step_of("note"), "{played}");
+    }
+
+    /// Fails if only the first verb agrees with its subject.
+    #[test]
+    fn restarts_have_the_right_verbs() {
+        let script = b"cluster 3\ncrash n0 n1 n2\nrestart n0\nrestart n1 n2\n";
+        let played = lines("mine", script).expect("plays");
+        for words in ["Node 0 restarts and recovers from", "Nodes 1 and 2 restart and recover from"]
+        {
+            assert!(played.contains(words), "{played}");
+        }
+    }
+
+    /// Fails if the transcript of a golden script differs, or if the manual lacks a command.
     #[test]
     fn the_golden_scripts_play_and_the_manual_has_all_commands() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/scripts");
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let path = entry.expect("an entry").path();
-            let played = lines("golden", &std::fs::read(&path).expect("a script"));
-            assert_eq!(played.err(), None, "{}", path.display());
+            let script = std::fs::read_to_string(&path).expect("a script");
+            assert_eq!(transcript(script.as_bytes()), Ok(script), "{}", path.display());
         }
         let manual = include_str!("../../../docs/replay.md");
         assert_eq!(COMMANDS.iter().find(|name| !manual.contains(&format!("`{name}"))), None);

@@ -47,6 +47,9 @@ pub(super) fn all(by_node: impl IntoIterator<Item = (NodeId, Vec<Phrase>)>) -> V
 }
 
 fn singular(verb: &str) -> String {
+    if let Some((first, second)) = verb.split_once(" and ") {
+        return format!("{} and {}", singular(first), singular(second));
+    }
     match verb {
         "have" => "has".to_owned(),
         _ if verb.ends_with("sh") || verb.ends_with("ch") => format!("{verb}es"),

@@ -26,13 +26,13 @@ const MEMBERS_MAX: usize = 9;
 /// long scene is slow.
 const WORDS_MAX: usize = 5000;
 
-/// The highest slot, and the highest number of slots to skip.
+/// The highest slot, and the highest number of slots to skip or of ticks to run.
 const SLOT_MAX: u64 = 10_000;
 
 const NO_CLUSTER: &str = "no cluster has been created; start with a command such as `cluster 3`";
 
 /// The commands. docs/replay.md explains them.
-pub(super) const COMMANDS: [&str; 25] = [
+pub(super) const COMMANDS: [&str; 26] = [
     "cluster",
     "tick",
     "propose",
@@ -46,6 +46,7 @@ pub(super) const COMMANDS: [&str; 25] = [
     "heal",
     "deliver",
     "settle",
+    "run",
     "drop",
     "hold",
     "replay",
@@ -247,6 +248,10 @@ impl Script {
             "heal" => self.each(words, |cluster, node| Ok(cluster.turn(node, vec![Input::Heal]))),
             "deliver" => Ok(self.cluster.deliver(&self.filter(words, keys)?)),
             "settle" => Ok(self.cluster.settle()),
+            "run" => match words {
+                [ticks] => Ok(self.cluster.run(slot(ticks)?.0)?),
+                _ => Err("expected `run TICKS`".into()),
+            },
             "drop" => Ok(self.cluster.lose(&self.filter(words, keys)?)),
             "hold" => Ok(self.cluster.hold(&self.filter(words, keys)?)),
             "replay" => Ok(self.cluster.replay()),

@@ -319,6 +319,13 @@ impl Timeline {
 impl Timeline {
     /// Records that a new cluster replaces all nodes.
     pub(super) fn cluster(&mut self, members: u16) {
+        // The comments at the top of a scene would otherwise show a cluster without nodes.
+        if let Some(&Moment { t, what: What::Note(_), .. }) = self.moments.first()
+            && t < self.now
+            && self.nodes.is_empty()
+        {
+            self.moments.push(Moment { t, n: None, what: What::Cluster(members) });
+        }
         self.nodes.clear();
         self.decided.clear();
         if let Some(brief) = &mut self.brief {
@@ -343,7 +350,7 @@ impl Timeline {
         let started = Node { role: "follows", decided: disk.mark(), disk: disk.clone() };
         if self.nodes.insert(node, started).is_some() {
             self.push(Some(node), What::Started(Contents::of(disk)));
-            self.does(node, vec![Phrase("restart", "and recovers from disk".to_owned())]);
+            self.does(node, vec![Phrase("restart and recover", "from disk".to_owned())]);
         }
     }
 

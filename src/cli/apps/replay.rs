@@ -47,7 +47,7 @@ const OUTPUT_BYTES_MAX: usize = 200;
 /// --replay flag of `master`, `grade` and `local` is simpler and shows more.
 ///
 /// With --scene, the page plays your own script, written in the same language as the built-in
-/// scenes.
+/// scenes. Add --text to get a transcript instead of a page.
 ///
 /// `replay` writes the page to standard output, or to the file specified by --to. Open the file in
 /// a browser; it needs no server or network access.
@@ -58,7 +58,8 @@ Examples:
   indelible replay --to book.html
   indelible replay --seed 12 --nodes 3 > run.html
   indelible replay --trace 0.trace 1.trace 2.trace > run.html
-  indelible replay --scene mine > mine.html")]
+  indelible replay --scene mine > mine.html
+  indelible replay --scene mine --text")]
 pub(crate) struct ReplayArgs {
     /// Replay the simulator run with this seed
     #[arg(long, env = "INDELIBLE_REPLAY_SEED")]
@@ -75,7 +76,11 @@ pub(crate) struct ReplayArgs {
     /// commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
-    /// Write the HTML page to this file instead of standard output
+    /// With --scene, print a transcript of each message and disk write instead of a web page
+    #[arg(long, env = "INDELIBLE_REPLAY_TEXT", requires = "scene")]
+    #[arg(conflicts_with_all = ["seed", "trace"])]
+    text: bool,
+    /// Write the output to this file instead of standard output
     #[arg(long, env = "INDELIBLE_REPLAY_TO", value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -193,7 +198,7 @@ pub(crate) fn command(seed: u64, nodes: Option<u16>) -> String {
 
 pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    if args.to.is_none() && out.is_terminal() {
+    if args.to.is_none() && !args.text && out.is_terminal() {
         let way = match (args.seed, &args.scene) {
             (Some(seed), _) => command(seed, args.nodes),
             (None, Some(scene)) => {
@@ -209,9 +214,9 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     }
     // Silence the panic hook. The page reports a failing run; an error reports a failing script.
     std::panic::set_hook(Box::new(|_| ()));
-    let lines = std::panic::catch_unwind(|| lines(args));
+    let output = std::panic::catch_unwind(|| output(args));
     drop(std::panic::take_hook());
-    let lines = lines.map_err(|panic| {
+    let output = output.map_err(|panic| {
         Failure::new(
             Status::Internal,
             format!(
@@ -220,36 +225,42 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
             ),
         )
     })??;
-    let page = web::page(TITLE, &lines);
     if let Some(file) = &args.to {
         volume::warn_if_outside(file);
-        let written =
-            if args.trace.is_empty() { fs::write(file, page) } else { write_private(file, &page) };
+        let written = if args.trace.is_empty() {
+            fs::write(file, output)
+        } else {
+            write_private(file, &output)
+        };
         return written.map_err(|error| Failure::file(file, &error));
     }
-    let written = out.write_all(page.as_bytes()).and_then(|()| out.flush());
+    let written = out.write_all(output.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Failure::system(&error))
 }
 
-fn lines(args: &ReplayArgs) -> Result<String, Failure> {
-    if !args.trace.is_empty() {
-        return traces::lines(&args.trace).map_err(of_traces);
-    }
+/// Returns the web page, or the transcript of `--text`.
+fn output(args: &ReplayArgs) -> Result<String, Failure> {
     if let Some(scene) = &args.scene {
-        return play_script(scene);
+        return play_script(scene, args.text);
     }
+    let internal = |error| Failure::new(Status::Internal, error);
     let lines = match args.seed {
-        Some(seed) => replay::run::lines(seed, args.nodes),
-        None => replay::book::lines(),
+        Some(seed) => replay::run::lines(seed, args.nodes).map_err(internal)?,
+        None if args.trace.is_empty() => replay::book::lines().map_err(internal)?,
+        None => traces::lines(&args.trace).map_err(of_traces)?,
     };
-    lines.map_err(|error| Failure::new(Status::Internal, error))
+    Ok(web::page(TITLE, &lines))
 }
 
-fn play_script(path: &Path) -> Result<String, Failure> {
+fn play_script(path: &Path, as_text: bool) -> Result<String, Failure> {
     let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| Failure::file(path, &error))?;
     let title = path.file_stem().unwrap_or_default().to_string_lossy();
-    let lines = from_script::lines(&title, &file);
-    lines.map_err(|why| Failure::new(Status::Usage, format!("{}: {why}", path.display())))
+    let output = if as_text {
+        from_script::transcript(&file)
+    } else {
+        from_script::lines(&title, &file).map(|lines| web::page(TITLE, &lines))
+    };
+    output.map_err(|why| Failure::new(Status::Usage, format!("{}: {why}", path.display())))
 }
 
 fn of_traces(error: traces::Error) -> Failure {
