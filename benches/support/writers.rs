@@ -21,7 +21,7 @@ impl Writers {
     pub(crate) fn start(cluster: &LocalCluster, clients: usize, bytes: usize) -> Writers {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let (config, counter) = (cluster.cluster().clone(), Arc::clone(&acknowledged));
-        let count = move || _ = counter.fetch_add(1, Ordering::Relaxed);
+        let count = move |_| _ = counter.fetch_add(1, Ordering::Relaxed);
         let load = super::load(clients, bytes, u64::MAX);
         let writing = load.run(move || Client::connect(&config), count);
         Writers { acknowledged, task: tokio::spawn(async { drop(writing.await) }) }

@@ -1,10 +1,12 @@
 //! `indelible bench`: measures the throughput and latency of a cluster.
 
-use std::io::Write;
+use std::mem;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde_json::json;
+use tokio::time::{interval, sleep};
 
 use super::load;
 use crate::cli::admin::retention;
@@ -13,6 +15,8 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::message_loss::LossArgs;
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
+use crate::cli::node::local::commit::CommitArgs;
+use crate::cli::write_line;
 use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
 use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
@@ -24,9 +28,13 @@ use crate::tools::local::{self, LocalCluster};
 
 /// Measure the throughput and latency of a cluster.
 ///
-/// The load is a closed loop: each client sends its next message after it receives a response.
+/// By default, each client sends its next message after it receives a response.
 /// `bench` prints the rate of acknowledged messages and their latency percentiles. With --locks,
 /// each client repeatedly acquires and releases its own lock, and `bench` counts these pairs.
+///
+/// At the end, `bench` waits up to 3 seconds for the remaining responses. It reports the requests
+/// that are still unanswered, includes their waiting time in the latency, and fails if the cluster
+/// has stopped responding.
 ///
 /// The messages remain in the chat log, where a size limit can make them evict older history. If
 /// the cluster already has history, `bench` therefore asks for confirmation before it sends any.
@@ -35,7 +43,9 @@ use crate::tools::local::{self, LocalCluster};
 Examples:
   indelible bench --local 3       # on a temporary three-node cluster
   indelible bench -f room.toml --clients 64 --seconds 10
-  indelible bench --local 3 --clients 1 --depth 256")]
+  indelible bench --local 3 --clients 1 --depth 256
+  indelible bench --local 5 --commit sled --json
+  indelible bench -f room.toml --rate 1000 --seconds 60 --progress")]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -46,12 +56,20 @@ pub(crate) struct BenchArgs {
     /// Data directory for the --local cluster. If it is not writable, a temporary directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     data: PathBuf,
+    #[command(flatten)]
+    commit: CommitArgs,
     /// Number of clients
     #[arg(long, env = "INDELIBLE_CLIENTS", default_value_t = 16)]
     clients: usize,
-    /// Number of messages that each client has in flight, up to 256
-    #[arg(long, env = "INDELIBLE_DEPTH", default_value_t = 1, value_name = "N")]
-    depth: usize,
+    /// Number of messages that each client has in flight, up to 256 [default: 1, or 256 with
+    /// --rate]
+    #[arg(long, env = "INDELIBLE_DEPTH", value_name = "N")]
+    depth: Option<usize>,
+    /// Send this many requests per second in total, and measure the latency of each request from
+    /// the time when it was due. The timer adds about a millisecond to that latency
+    #[arg(long, env = "INDELIBLE_RATE", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    rate: Option<u64>,
     /// Duration of the measurement in seconds. A warm-up runs first, and adds 10% to this time
     #[arg(long, env = "INDELIBLE_SECONDS", default_value_t = 5)]
     seconds: u64,
@@ -61,7 +79,10 @@ pub(crate) struct BenchArgs {
     /// Measure the lock service instead of the chat room
     #[arg(long, env = "INDELIBLE_LOCKS")]
     locks: bool,
-    /// Print the result as one JSON object
+    /// Also print the rate and latency of each second, as soon as it has passed
+    #[arg(long, env = "INDELIBLE_PROGRESS")]
+    progress: bool,
+    /// Print the result as one JSON object. With --progress, an object for each second precedes it
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
     #[command(flatten)]
@@ -80,25 +101,39 @@ impl BenchArgs {
     fn service(&self) -> Service {
         if self.locks { Service::Lock } else { Service::Chat }
     }
+
+    fn depth(&self) -> usize {
+        // At a fixed rate, a slow reply should not delay the next message.
+        self.depth.unwrap_or(if self.rate.is_some() && !self.locks { IN_FLIGHT_MAX } else { 1 })
+    }
+
+    fn commit_mode(&self) -> CommitMode {
+        self.commit.mode_or(CommitMode::default())
+    }
 }
 
 pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
     if args.clients == 0 || args.seconds == 0 {
         return Err(Failure::new(Status::Usage, "--clients and --seconds must be at least 1"));
     }
-    if !(1..=IN_FLIGHT_MAX).contains(&args.depth) {
-        let line = format!("--depth {}: must be between 1 and {IN_FLIGHT_MAX}", args.depth);
+    if !(1..=IN_FLIGHT_MAX).contains(&args.depth()) {
+        let line = format!("--depth {}: must be between 1 and {IN_FLIGHT_MAX}", args.depth());
         return Err(Failure::new(Status::Usage, line));
     }
-    if args.locks && args.depth > 1 {
+    if args.locks && args.depth() > 1 {
         let line = "--depth must be 1 with --locks, because a client has to acquire its lock \
                     before releasing it";
         return Err(Failure::new(Status::Usage, line));
     }
-    let tally = crate::cli::runtime()?.wait_for(async {
+    crate::cli::runtime()?.wait_for(async {
         match args.local {
             Some(nodes) => measure_here(nodes, args).await,
             None => {
+                if args.commit.is_given() {
+                    tracing::warn!(
+                        "ignoring --commit because it applies only to a --local cluster"
+                    );
+                }
                 let cluster = args.cluster.cluster_of(args.service())?;
                 // Locks add nothing to the history.
                 if !args.locks && !args.confirm.is_given() {
@@ -107,9 +142,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
                 measure(&cluster, args).await
             }
         }
-    })?;
-    let line = report(args, &tally);
-    writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))
+    })
 }
 
 /// Asks for confirmation, unless the cluster's history is known to be empty.
@@ -128,7 +161,7 @@ async fn confirm_if_used(cluster: &Cluster, confirm: ConfirmArgs) -> Result<(), 
 }
 
 /// Starts a cluster on this machine, measures it, and removes it.
-async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
+async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<(), Failure> {
     if nodes == 0 || usize::from(nodes) > MEMBERS_MAX {
         let line =
             format!("--local {nodes}: the number of nodes must be between 1 and {MEMBERS_MAX}");
@@ -143,7 +176,7 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         keep: false,
         program: super::program()?,
         allow_faults: false,
-        commit: CommitMode::default(),
+        commit: args.commit_mode(),
         log: "warn".to_owned(),
     };
     let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);
@@ -155,9 +188,11 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
     measure(cluster.cluster(), args).await
 }
 
-async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> {
+/// Runs the load and prints the result.
+async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<(), Failure> {
     let measure = Duration::from_secs(args.seconds);
-    let amount = Amount::Time { warm_up: measure / 10, measure };
+    let warm_up = measure / 10;
+    let amount = Amount::Time { warm_up, measure };
     // Only admins may send under a name other than the name in their certificate.
     let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());
     let work = if args.locks { Work::Lock } else { Work::Chat(args.size) };
@@ -165,38 +200,103 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> 
     let ttl = if args.locks { LEASE } else { Duration::ZERO };
     let options = Options { ttl, loss: args.lossy.loss(), ..Options::default() };
     let open = || Client::open_with(cluster, client::new_id(), options);
-    let load = Load::new(args.clients, name, work, amount).with_depth(args.depth);
-    let tally = load.run(open, || ()).await?;
+    let load =
+        Load::new(args.clients, name, work, amount).with_depth(args.depth()).with_rate(args.rate);
+    let tally = if args.progress {
+        let second = Arc::new(CurrentSecond(Mutex::new(Tally::new())));
+        let counted = Arc::clone(&second);
+        let running = async { Ok(load.run(open, move |it| counted.acknowledge(it)).await?) };
+        tokio::try_join!(running, print_progress(args, warm_up, &second))?.0
+    } else {
+        load.run(open, |_| ()).await?
+    };
     if tally.acknowledged == 0 {
         return Err(load::timed_out(cluster, &tally, "no requests were acknowledged").await);
     }
-    Ok(tally)
+    write_line(&if args.json { to_json(args, &tally) } else { to_text(args, &tally) })?;
+    if tally.ends_in_an_outage() {
+        let what = "the cluster stopped responding before the benchmark ended";
+        return Err(load::timed_out(cluster, &tally, what).await);
+    }
+    Ok(())
 }
 
-fn report(args: &BenchArgs, tally: &Tally) -> String {
+/// The replies since the last line of `--progress`.
+struct CurrentSecond(Mutex<Tally>);
+
+impl CurrentSecond {
+    fn acknowledge(&self, latency: Duration) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).acknowledge(latency);
+    }
+
+    fn take(&self) -> Tally {
+        mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), Tally::new())
+    }
+}
+
+/// Prints a line for each measured second, including those without a reply.
+async fn print_progress(
+    args: &BenchArgs,
+    warm_up: Duration,
+    current: &CurrentSecond,
+) -> Result<(), Failure> {
+    sleep(warm_up).await;
+    let mut ticks = interval(Duration::from_secs(1));
+    // The first tick is due at once, and ends the warm-up.
+    ticks.tick().await;
+    current.take();
+    for second in 1..=args.seconds {
+        ticks.tick().await;
+        let tally = current.take();
+        let rate = tally.acknowledged;
+        write_line(&if args.json {
+            let mut object = json!({ "second": second, "rate": rate });
+            // A latency of 0 would make an outage look fast in a plot.
+            for (name, us) in tally.latencies_us() {
+                object[format!("{name}_us")] = json!((rate > 0).then_some(us));
+            }
+            object.to_string()
+        } else {
+            format!("second {second}: {rate}/s; {}", load::latency(&tally))
+        })?;
+    }
+    Ok(())
+}
+
+fn to_json(args: &BenchArgs, tally: &Tally) -> String {
     let count = tally.acknowledged;
-    let rate = count as f64 / args.seconds as f64;
-    if args.json && args.locks {
-        let object = json!({
-            "clients": args.clients, "seconds": args.seconds, "pairs": count, "rate": rate,
-        });
-        return load::with_latency(object, tally);
-    }
-    if args.json {
-        let object = json!({
-            "clients": args.clients, "depth": args.depth, "size": args.size,
-            "seconds": args.seconds, "acknowledged": count, "rate": rate,
-        });
-        return load::with_latency(object, tally);
-    }
-    let latency = load::latency(tally);
-    let (clients, size) = (args.clients, args.size);
+    // The nodes of another cluster do not report their commit modes, which may differ.
+    let commit = if args.commit_mode() == CommitMode::Sled { "sled" } else { "tail" };
+    let mut object = json!({
+        "clients": args.clients, "seconds": args.seconds, "target_rate": args.rate,
+        "nodes": args.local, "commit": args.local.map(|_| commit),
+        "rate": count as f64 / args.seconds as f64,
+        "unanswered": tally.unanswered,
+        "unanswered_wait_us": tally.unanswered_wait.as_micros() as u64,
+    });
     if args.locks {
-        return format!(
-            "{count} locked and unlocked, {rate:.0}/s with {clients} clients; {latency}"
-        );
+        object["pairs"] = json!(count);
+    } else {
+        object["acknowledged"] = json!(count);
+        object["depth"] = json!(args.depth());
+        object["size"] = json!(args.size);
     }
-    let depth = if args.depth > 1 { format!(" at depth {}", args.depth) } else { String::new() };
-    let load = format!("{clients} clients of {size} bytes{depth}");
-    format!("{count} acknowledged, {rate:.0}/s with {load}; {latency}")
+    load::with_latency(object, tally)
+}
+
+fn to_text(args: &BenchArgs, tally: &Tally) -> String {
+    let (count, clients, size) = (tally.acknowledged, args.clients, args.size);
+    let rate = count as f64 / args.seconds as f64;
+    let result = if args.locks {
+        format!("{count} locked and unlocked, {rate:.0}/s with {clients} clients")
+    } else {
+        let depth =
+            if args.depth() > 1 { format!(" at depth {}", args.depth()) } else { String::new() };
+        format!("{count} acknowledged, {rate:.0}/s with {clients} clients of {size} bytes{depth}")
+    };
+    let unanswered = match (tally.unanswered, tally.unanswered_wait.as_secs_f64()) {
+        (0, _) => String::new(),
+        (count, wait) => format!("; {count} unanswered after waiting up to {wait:.1} s"),
+    };
+    format!("{result}; {}{unanswered}", load::latency(tally))
 }

@@ -50,7 +50,7 @@ pub(super) async fn run(args: &ChatArgs, count: u64, cluster: &Cluster) -> Resul
     let load = Load::new(clients, args.name.clone(), Work::Chat(size), amount);
     let bar = bar(count);
     let progress = bar.clone();
-    let tally = load.run(|| args.client(cluster), move || progress.inc(1)).await;
+    let tally = load.run(|| args.client(cluster), move |_| progress.inc(1)).await;
     bar.finish_and_clear();
     let tally = tally?;
     let mut text = report(&args.batch, &tally);

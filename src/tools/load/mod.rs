@@ -5,6 +5,9 @@
 //! a total number of messages, or after a time. Latency runs from the call of the client library to
 //! the reply, and includes reconnections and leader changes.
 //!
+//! A closed loop sends nothing during an outage, so its percentiles hide one. With a fixed rate,
+//! each request is due at a certain time, and its latency runs from then, even if it is sent later.
+//!
 //! [`storm`] sends a steady, light load for demonstrations and tests. It measures no rate, never
 //! gives up, and records each acknowledgement for a later comparison with the stores.
 
@@ -20,7 +23,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::client::{self, Client, Refused};
 use crate::services::all::Refusal;
@@ -34,6 +37,8 @@ pub struct Load {
     clients: usize,
     /// Number of requests that each client has in flight.
     depth: usize,
+    /// Requests per second of all clients together; `None` for a closed loop.
+    rate: Option<u64>,
     /// Sender name in the chat messages.
     name: Bytes,
     /// Kind of request.
@@ -63,7 +68,7 @@ pub enum Amount {
         /// Time that a reply may take before its client gives up.
         timeout: Duration,
     },
-    /// Stop after a fixed time.
+    /// Stop after a fixed time, and then wait a little for the remaining replies.
     Time {
         /// Initial time that is not measured.
         warm_up: Duration,
@@ -80,6 +85,14 @@ pub struct Tally {
     pub sent: u64,
     /// Number of messages with a reply in the measured time.
     pub acknowledged: u64,
+    /// Number of requests that a timed load has given up. The latencies include their waits.
+    pub(crate) unanswered: u64,
+    /// The longest wait of these requests.
+    pub(crate) unanswered_wait: Duration,
+    /// The time at which the last of these requests was due, since the start of the load.
+    last_unanswered: Option<Duration>,
+    /// The time of the last reply, since the start of the load.
+    last_reply: Duration,
     /// Number of messages that were sent more than once.
     pub retried: u64,
     /// Time from the first message to the last reply.
@@ -104,8 +117,9 @@ pub enum Error {
     Panicked(#[from] JoinError),
 }
 
-/// The highest latency that is measured: a minute.
-const LATENCY_MAX_US: u64 = 60_000_000;
+/// The time for which a timed load waits for replies after its end. Requests are always in flight
+/// at the end, and only this wait tells them from those that get no reply.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The quantiles that are reported, with their names.
 const QUANTILES: [(&str, f64); 5] =
@@ -115,7 +129,7 @@ impl Load {
     /// Creates a load test with this number of clients, which all send under `name`.
     #[must_use]
     pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
-        Load { clients, depth: 1, name: name.into(), work, amount }
+        Load { clients, depth: 1, rate: None, name: name.into(), work, amount }
     }
 
     /// Lets each client have this number of chat messages in flight.
@@ -123,8 +137,13 @@ impl Load {
         Load { depth, ..self }
     }
 
-    /// Runs the load with clients that `open` creates, and calls `on_reply` for each reply. The
-    /// clients stop if the future is dropped.
+    /// Sets the requests per second of a timed load. The rate must not be 0.
+    pub(crate) fn with_rate(self, rate: Option<u64>) -> Load {
+        Load { rate, ..self }
+    }
+
+    /// Runs the load with clients that `open` creates, and calls `on_reply` with the latency of
+    /// each reply. The clients stop if the future is dropped.
     ///
     /// # Errors
     ///
@@ -133,7 +152,7 @@ impl Load {
     pub async fn run(
         self,
         open: impl Fn() -> Client,
-        on_reply: impl Fn() + Clone + Send + 'static,
+        on_reply: impl Fn(Duration) + Clone + Send + 'static,
     ) -> Result<Tally, Error> {
         let started = Arc::new(AtomicU64::new(0));
         let begun = Instant::now();
@@ -167,74 +186,111 @@ struct ClientLoop {
     begun: Instant,
 }
 
+/// A request that a client is about to send. Its times count from the start of the load.
+#[derive(Clone, Copy)]
+struct Planned {
+    number: u64,
+    due: Duration,
+    deadline: Duration,
+}
+
+/// The way in which a request ends.
+enum Outcome {
+    Acknowledged,
+    UnexpectedReply,
+    TimedOut,
+}
+
 impl ClientLoop {
-    async fn run(self, on_reply: impl Fn()) -> Result<(Tally, Client), Error> {
+    async fn run(self, on_reply: impl Fn(Duration)) -> Result<(Tally, Client), Error> {
         let mut tally = Tally::new();
         let mut in_flight = FuturesUnordered::new();
         loop {
             while in_flight.len() < self.load.depth
-                && let Some((number, limit)) = self.next_message()
+                && let Some(request) = self.next_request(tally.sent)
             {
                 tally.sent += 1;
-                let (asked, answer) =
-                    (Instant::now(), timeout(limit, self.ask(number, tally.sent)));
-                in_flight.push(async move { (asked, answer.await.unwrap_or(Ok(None))) });
+                let outcome = self.send(request, tally.sent);
+                in_flight.push(async move { (request, outcome.await) });
             }
-            let Some((asked, answer)) = in_flight.next().await else { break };
-            // A client stops after a timeout or an unexpected reply.
-            let Some(()) = answer? else {
-                tally.refusal = self.client.refusal();
-                break;
-            };
-            if self.counts(asked) {
-                tally.acknowledge(asked.elapsed());
+            let Some((request, outcome)) = in_flight.next().await else { break };
+            match (outcome?, self.load.amount) {
+                (Outcome::Acknowledged, amount) => {
+                    let now = self.begun.elapsed();
+                    let latency = now.saturating_sub(request.due);
+                    tally.record_reply(amount, now, latency);
+                    on_reply(latency);
+                }
+                // The loop goes on in order to count the other requests that were due.
+                (Outcome::TimedOut, Amount::Time { .. }) => {
+                    tally.refusal = self.client.refusal();
+                    tally.record_unanswered(request);
+                }
+                (Outcome::TimedOut | Outcome::UnexpectedReply, _) => {
+                    tally.refusal = self.client.refusal();
+                    break;
+                }
             }
-            on_reply();
         }
         drop(in_flight);
         tally.retried = self.client.status().borrow().retried;
         Ok((tally, self.client))
     }
 
-    /// Returns the next message's number and reply timeout; `None` when the load has ended.
-    fn next_message(&self) -> Option<(u64, Duration)> {
-        let number = self.started.fetch_add(1, Ordering::Relaxed);
-        match self.load.amount {
-            Amount::Messages { count, timeout } => (number < count).then_some((number, timeout)),
-            Amount::Time { warm_up, measure } => {
-                let left = (warm_up + measure).checked_sub(self.begun.elapsed())?;
-                Some((number, left))
+    /// Returns the request that follows `sent` others of this client; `None` after the last one.
+    fn next_request(&self, sent: u64) -> Option<Planned> {
+        let (number, due) = match self.load.rate {
+            None => (self.started.fetch_add(1, Ordering::Relaxed), self.begun.elapsed()),
+            // The clients take turns.
+            Some(rate) => {
+                let number = sent * self.load.clients as u64 + self.index as u64;
+                (number, Duration::from_secs_f64(number as f64 / rate as f64))
             }
-        }
+        };
+        let deadline = match self.load.amount {
+            Amount::Messages { count, timeout } => {
+                (number < count).then(|| due.saturating_add(timeout))
+            }
+            Amount::Time { warm_up, measure } => {
+                let end = warm_up.saturating_add(measure);
+                (due < end).then(|| end.saturating_add(DRAIN_TIMEOUT))
+            }
+        }?;
+        Some(Planned { number, due, deadline })
     }
 
-    fn counts(&self, asked: Instant) -> bool {
-        match self.load.amount {
-            Amount::Messages { .. } => true,
-            Amount::Time { warm_up, .. } => asked.duration_since(self.begun) >= warm_up,
+    /// Sends a request when it is due, and waits for the reply until its deadline.
+    async fn send(&self, request: Planned, sequence: u64) -> Result<Outcome, Error> {
+        if let Some(early) = request.due.checked_sub(self.begun.elapsed()) {
+            sleep(early).await;
         }
+        let Some(limit) = request.deadline.checked_sub(self.begun.elapsed()) else {
+            return Ok(Outcome::TimedOut);
+        };
+        timeout(limit, self.ask(request.number, sequence)).await.unwrap_or(Ok(Outcome::TimedOut))
     }
 
-    /// Sends one request and waits for the answer; `None` if the answer is not the expected one.
-    async fn ask(&self, number: u64, sequence: u64) -> Result<Option<()>, Error> {
+    /// Sends one request and waits for the answer.
+    async fn ask(&self, number: u64, sequence: u64) -> Result<Outcome, Error> {
         let failed = |error| Error::Request(self.client.clone(), error);
         let Work::Chat(size) = self.load.work else {
-            return self.lock_and_unlock().await.map_err(failed);
+            let is_done = self.lock_and_unlock().await.map_err(failed)?;
+            return Ok(if is_done { Outcome::Acknowledged } else { Outcome::UnexpectedReply });
         };
         let ticket =
             self.client.submit(self.message(number, sequence, size)).await.map_err(failed)?;
         let reply = ticket.reply().await.map_err(failed)?;
         let refusal = reply.body.as_deref().and_then(Refusal::of_reply);
-        refusal.map_or(Ok(Some(())), |why| Err(Error::Refused(why.to_string())))
+        refusal.map_or(Ok(Outcome::Acknowledged), |why| Err(Error::Refused(why.to_string())))
     }
 
-    async fn lock_and_unlock(&self) -> Result<Option<()>, client::Error> {
+    async fn lock_and_unlock(&self) -> Result<bool, client::Error> {
         let (name, label) = (Bytes::from(self.index.to_string()), self.load.name.clone());
         let lock = Ask::Lock { names: vec![name.clone()], label, mode: Mode::Now };
-        let Some(Said::Granted { tokens }) = self.call(&lock).await? else { return Ok(None) };
+        let Some(Said::Granted { tokens }) = self.call(&lock).await? else { return Ok(false) };
         let token = tokens.first().map(|(_, token)| *token);
         let unlock = Ask::Unlock { name, token, session: None };
-        Ok((self.call(&unlock).await? == Some(Said::Unlocked)).then_some(()))
+        Ok(self.call(&unlock).await? == Some(Said::Unlocked))
     }
 
     async fn call(&self, ask: &Ask) -> Result<Option<Said>, client::Error> {
@@ -254,10 +310,14 @@ impl ClientLoop {
 
 impl Tally {
     pub(crate) fn new() -> Tally {
-        let latency_us = Histogram::new_with_max(LATENCY_MAX_US, 3).expect("valid bounds");
+        let latency_us = Histogram::new(3).expect("a valid precision");
         Tally {
             sent: 0,
             acknowledged: 0,
+            unanswered: 0,
+            unanswered_wait: Duration::ZERO,
+            last_unanswered: None,
+            last_reply: Duration::ZERO,
             retried: 0,
             took: Duration::ZERO,
             refusal: None,
@@ -268,15 +328,49 @@ impl Tally {
     /// Records a reply with its latency.
     pub(crate) fn acknowledge(&mut self, latency: Duration) {
         self.acknowledged += 1;
-        self.latency_us.saturating_record(latency.as_micros() as u64);
+        self.record_latency(latency);
+    }
+
+    fn record_latency(&mut self, latency: Duration) {
+        self.latency_us.record(latency.as_micros() as u64).expect("the histogram grows");
+    }
+
+    /// Records a reply that arrives at `now`, counted from the start of the load.
+    fn record_reply(&mut self, amount: Amount, now: Duration, latency: Duration) {
+        self.last_reply = now;
+        match amount {
+            Amount::Time { warm_up, .. } if now < warm_up => (),
+            // A reply after the end would raise the rate, but its latency may show an outage.
+            Amount::Time { warm_up, measure } if now - warm_up > measure => {
+                self.record_latency(latency);
+            }
+            Amount::Time { .. } | Amount::Messages { .. } => self.acknowledge(latency),
+        }
+    }
+
+    fn record_unanswered(&mut self, Planned { due, deadline, .. }: Planned) {
+        self.unanswered += 1;
+        self.unanswered_wait = self.unanswered_wait.max(deadline - due);
+        self.last_unanswered = self.last_unanswered.max(Some(due));
+        self.record_latency(deadline - due);
+    }
+
+    /// Whether no client got any reply after an unanswered request was due. An overloaded cluster
+    /// also leaves requests unanswered, but keeps replying.
+    pub(crate) fn ends_in_an_outage(&self) -> bool {
+        self.last_unanswered.is_some_and(|due| due >= self.last_reply)
     }
 
     fn add(&mut self, other: &Tally) {
         self.sent += other.sent;
         self.acknowledged += other.acknowledged;
+        self.unanswered += other.unanswered;
+        self.unanswered_wait = self.unanswered_wait.max(other.unanswered_wait);
+        self.last_unanswered = self.last_unanswered.max(other.last_unanswered);
+        self.last_reply = self.last_reply.max(other.last_reply);
         self.retried += other.retried;
         self.refusal = self.refusal.take().or_else(|| other.refusal.clone());
-        self.latency_us.add(&other.latency_us).expect("all have the same bounds");
+        self.latency_us.add(&other.latency_us).expect("the histogram grows");
     }
 
     /// Returns the percentiles and the maximum of the latency in microseconds, with their names.
@@ -301,5 +395,25 @@ mod tests {
         }
         assert_eq!((all.sent, all.acknowledged, all.retried), (1002, 1000, 6));
         assert_eq!(all.latencies_us().map(|(_, us)| us), [500, 900, 990, 999, 1000]);
+    }
+
+    /// Fails if a reply outside the measured time raises the rate, if a wait is left out of the
+    /// latency, or if a cluster that still replies to another client counts as down.
+    #[test]
+    fn late_and_missing_replies_count_as_latency() {
+        let us = Duration::from_micros;
+        let amount = Amount::Time { warm_up: us(100), measure: us(1000) };
+        let counts = |it: &Tally| (it.acknowledged, it.unanswered, it.latencies_us()[4].1);
+        let (mut stuck, mut served, mut all) = (Tally::new(), Tally::new(), Tally::new());
+        stuck.record_reply(amount, us(99), us(99));
+        stuck.record_reply(amount, us(200), us(10));
+        assert_eq!((counts(&stuck), stuck.ends_in_an_outage()), ((1, 0, 10), false));
+        stuck.record_unanswered(Planned { number: 2, due: us(200), deadline: us(1700) });
+        all.add(&stuck);
+        assert_eq!((counts(&all), all.ends_in_an_outage()), ((1, 1, 1500), true));
+        served.record_reply(amount, us(1101), us(900));
+        assert_eq!(counts(&served), (0, 0, 900));
+        all.add(&served);
+        assert_eq!((all.unanswered_wait, all.ends_in_an_outage()), (us(1500), false));
     }
 }

@@ -1,4 +1,4 @@
-//! The flag `--commit` of the commands that start nodes: `local`, `master` and `demo`.
+//! The flag `--commit` of the commands that start nodes: `local`, `master`, `demo` and `bench`.
 
 use crate::cli::node::Commit;
 use crate::storage::wal::CommitMode;
@@ -13,6 +13,10 @@ pub(crate) struct CommitArgs {
 }
 
 impl CommitArgs {
+    pub(crate) fn is_given(&self) -> bool {
+        self.commit.is_some()
+    }
+
     /// Returns the mode that the flag selects, or else the command's default.
     pub(crate) fn mode_or(&self, default: CommitMode) -> CommitMode {
         self.commit.map_or(default, Commit::mode)
