@@ -182,7 +182,7 @@ sabotage:
 	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" $(ALL_PROPERTY_CASES) \
 		$(CARGO) test --locked --test tidy -- --ignored --nocapture planted_bugs::runner
 
-## Measures the throughput of the core, the log and three nodes, with criterion.
+## Measures throughput, recovery and learner sync, with criterion.
 bench:
 	$(CARGO) bench --locked
 	@echo "plots: $(or $(CARGO_TARGET_DIR),target)/criterion/report/index.html"

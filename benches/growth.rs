@@ -18,7 +18,7 @@ mod support;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indelible::internals::tools::local::LocalCluster;
 use indelible::paxos::{NodeId, Slot};
@@ -121,15 +121,7 @@ async fn send(cluster: &LocalCluster, count: u64) -> Outcome<f64> {
 async fn comes_back(cluster: &mut LocalCluster, node: NodeId) -> Outcome<Duration> {
     let others = cluster.statuses().await;
     let end = others.into_iter().flatten().map(|status| status.end).max().unwrap_or(Slot(0));
-    let started = Instant::now();
-    cluster.start(node)?;
-    while cluster.status(node).await.is_none_or(|status| status.applied < end) {
-        if !cluster.is_alive(node) || started.elapsed() > TIMEOUT {
-            return Err(format!("node {node} does not come back:\n{}", cluster.log(node)).into());
-        }
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-    Ok(started.elapsed())
+    support::restart(cluster, node, end).await
 }
 
 /// Returns the size of all files below a path, in blocks rather than lengths: files may have holes.

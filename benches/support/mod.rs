@@ -14,7 +14,7 @@ use indelible::internals::services::chat::Message;
 use indelible::internals::storage::Identity;
 use indelible::internals::tools::load::{Amount, Load, Work};
 use indelible::internals::tools::local::{LocalCluster, Options};
-use indelible::paxos::{Incarnation, NodeId};
+use indelible::paxos::{Incarnation, NodeId, Slot};
 use indelible::storage::wal::{self, Store};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -64,6 +64,11 @@ pub(crate) fn new_store(path: &Path) -> Outcome<Store> {
 
 /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
 pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
+    start_logging(nodes, flags, "warn").await
+}
+
+/// Like [`start`], with this filter for `--log`.
+pub(crate) async fn start_logging(nodes: u16, flags: &[&str], log: &str) -> Outcome<LocalCluster> {
     let mut cluster = LocalCluster::format(Options {
         nodes,
         data: data(),
@@ -71,12 +76,29 @@ pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
         program: program(),
         allow_faults: false,
         commit: Default::default(),
-        log: "warn".to_owned(),
+        log: log.to_owned(),
     })?;
     cluster.set_flags(flags);
     cluster.start_all()?;
     cluster.ready(TIMEOUT).await?;
     Ok(cluster)
+}
+
+/// Starts a node, and returns the time until it has applied all slots below `end`.
+pub(crate) async fn restart(
+    cluster: &mut LocalCluster,
+    node: NodeId,
+    end: Slot,
+) -> Outcome<Duration> {
+    let started = Instant::now();
+    cluster.start(node)?;
+    while cluster.status(node).await.is_none_or(|status| status.applied < end) {
+        if !cluster.is_alive(node) || started.elapsed() > TIMEOUT {
+            return Err(format!("node {node} does not come back:\n{}", cluster.log(node)).into());
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(started.elapsed())
 }
 
 /// Returns a node of three that does not lead.
@@ -104,7 +126,7 @@ pub(crate) async fn send(
     count: u64,
 ) -> Outcome<f64> {
     let tally =
-        load(clients, bytes, count).run(|| Client::connect(cluster.cluster()), || ()).await?;
+        load(clients, bytes, count).run(|| Client::connect(cluster.cluster()), |_| ()).await?;
     if tally.acknowledged < count {
         return Err(format!("{} of {count} messages were acknowledged", tally.acknowledged).into());
     }
