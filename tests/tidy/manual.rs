@@ -48,3 +48,24 @@ fn troubleshooting_has_every_exit_status() {
     assert!(in_help.contains(&78), "the table of --help was not found");
     assert_eq!(statuses(&read(&in_root("docs/troubleshooting.md"))), in_help);
 }
+
+/// Fails if a function on the path of a vote or of a restart is renamed or moved.
+#[test]
+fn architecture_names_existing_functions() {
+    let page = read(&in_root("docs/architecture.md"));
+    let sections = page.split("\n## ").filter(|section| section.starts_with("The path of a "));
+    let lines = Vec::from_iter(sections.flat_map(str::lines));
+    assert!(lines.len() > 10, "the two lists were not found");
+    for line in lines {
+        let Some((before, after)) = line.split_once("` in [`") else {
+            assert!(!line.starts_with(char::is_numeric), "this step names no function: {line}");
+            continue;
+        };
+        let function = before.rsplit('`').next().unwrap_or_default();
+        let file = after.split('`').next().unwrap_or_default();
+        assert!(after.contains(&format!("](../src/{file})")), "the link differs: {line}");
+        let source = read(&in_root(&format!("src/{file}")));
+        let is_defined = ['(', '<'].iter().any(|it| source.contains(&format!("fn {function}{it}")));
+        assert!(is_defined, "src/{file} has no function `{function}`");
+    }
+}
