@@ -33,8 +33,8 @@ pub(crate) enum Refusal {
     )]
     NotClaimed,
     #[error(
-        "the chat room has reached its limit of {NAMES_MAX} names; ask a moderator to free unused \
-         names"
+        "the chat room has reached its limit of {NAMES_MAX} names; only a moderator can free \
+         unused names"
     )]
     TooManyNames,
     #[error("only a moderator may do this")]
@@ -44,13 +44,13 @@ pub(crate) enum Refusal {
     #[error("only the author or a moderator may hide a message")]
     NotAuthor,
     #[error(
-        "you have reached the limit of {HIDDEN_PER_CLAIM_MAX} hidden messages per name; ask a \
-         moderator to hide this message"
+        "you have reached the limit of {HIDDEN_PER_CLAIM_MAX} hidden messages per name; only a \
+         moderator can hide more"
     )]
     HiddenQuota,
     #[error(
-        "the chat room has reached its limit on the number of messages that authors can hide; ask \
-         a moderator to hide this message"
+        "the chat room has reached its limit on the number of messages that authors can hide; only \
+         a moderator can hide more"
     )]
     TooManyHidden,
     #[error(
@@ -113,7 +113,7 @@ pub(crate) enum Refusal {
     ClosedToNewNames,
     #[error(
         "this browser has reached the limit of {NAMES_PER_BROWSER_MAX} registered names; use one \
-         of them, or ask a moderator to free one"
+         of them"
     )]
     BrowserQuota,
     #[error("this name is not in use in the chat room")]

@@ -5,13 +5,14 @@ import { takeLink, useOfferedCode } from "./fragment.js";
 import { isName, randomId } from "./session.js";
 import { dismiss, notify } from "./status.js";
 import { browser, isBlocked, tab } from "./storage.js";
+import { quoted } from "./texts.js";
 import { earlierUsers, recordSignOut } from "./users.js";
 import { folded } from "./words.js";
 
 export class Entry {
   /** `on.send` sends a message, and `on.reconnect` begins a connection with a new `hello`.
-   * `on.change` is called when `you` has changed, and `on.named` when a chosen name is accepted.
-   * `on.signedOut` is called in each tab when the person has signed out. */
+   * `on.change` is called when `you` has changed, and `on.signedOut` in each tab when the person has
+   * signed out. */
   constructor(on) {
     this.on = on;
     takeLink();
@@ -20,17 +21,27 @@ export class Entry {
     this.you = { name: browser.get("name"), moderator: false };
     /** The name and the moderator secret that wait for their answers. */
     this.claim = this.secret = null;
+    /** The name and the secret of a pasted sign-in key. They are stored only if they are right. */
+    this.key = null;
+    /** The action for which the dialog asks for a name, if any. */
+    this.onNamed = null;
     /** Whether the claim is for a new log, in which the name owns nothing until the answer. */
     this.isReclaiming = false;
     addEventListener("hashchange", () => takeLink() && on.reconnect());
     for (const key of ["name", "secret", "code", "moderator"]) browser.watch(key, on.reconnect);
     $("me").onclick = () => this.open();
+    $("naming").addEventListener("close", () => {
+      if ($("naming").open) return;
+      this.onNamed = null;
+      // The field may hold a sign-in key.
+      $("name").value = "";
+    });
     $("name-cancel").addEventListener("click", () => tab.set("reads", true));
-    $("copy").onclick = () => this.copyLink();
+    $("copy").onclick = () => this.copyKey();
     browser.watch("signed-out", on.signedOut);
     $("sign-out").onclick = () => {
       recordSignOut();
-      // The next person gets a new secret, which no link of this person has.
+      // The next person gets a new secret, so that the sign-in key of this person is not theirs.
       for (const key of ["name", "moderator", "read"]) browser.set(key, null);
       browser.set("secret", randomId());
       browser.set("signed-out", randomId());
@@ -58,7 +69,7 @@ export class Entry {
     if (!browser.get("secret")) browser.set("secret", randomId());
     const [name, secret, code, pass] = ["name", "secret", "code", "pass"].map(it => browser.get(it));
     this.isGreeted = this.hasAnswer = false;
-    return { name: name ?? "", secret, code, pass, earlier_users: earlierUsers() };
+    return { name: name ?? "", secret, ...this.key, code, pass, earlier_users: earlierUsers() };
   }
 
   enter() {
@@ -114,14 +125,18 @@ export class Entry {
     const [before, isFirst] = [this.you, !this.hasAnswer];
     this.you = you;
     this.hasAnswer = true;
+    if (this.key && you.name) browser.set("secret", this.key.secret);
     if (you.name && !this.room.login) browser.set("name", you.name);
     const isClaimed = you.name && this.claim &&
       (you.name !== before.name || folded(you.name) === folded(this.claim));
     const isAnswer = this.secret && (you.moderator || you.sorry);
     const isDemoted = before.moderator && !you.moderator;
-    if (!isFirst && (isAnswer || isDemoted)) this.onModerate(you);
+    if (this.key) this.onKey(you);
+    else if (!isFirst && (isAnswer || isDemoted)) this.onModerate(you);
     else if (this.claim && (isClaimed || (you.sorry && !isFirst))) this.onClaim(isClaimed);
     else if (!you.name && !this.claim && (before.name || !this.wasAsked)) this.onNameless(you);
+    // Another tab has chosen the name.
+    else if (you.name && !before.name) $("naming").close();
     this.draw();
     this.on.change();
   }
@@ -134,6 +149,17 @@ export class Entry {
     else notify(sorry);
   }
 
+  onKey({ name }) {
+    this.key = null;
+    if (name) {
+      this.finish();
+      return;
+    }
+    $("name-error").textContent =
+      "This sign-in key was rejected. It is mistyped, or its name was freed or blocked.";
+    this.on.reconnect();
+  }
+
   onClaim(isClaimed) {
     const { claim } = this;
     this.claim = null;
@@ -143,13 +169,19 @@ export class Entry {
       return;
     }
     if (isBlocked) {
-      const remedy = this.room.all ? ". You can also click your name and save the sign-in link" : "";
+      const remedy = this.room.all ? ". You can also click your name and save your sign-in key" : "";
       notify("This browser blocks storage for this page, so your name and unsent text will be " +
         `lost on reload. Allow cookies and site data for this site${remedy}.`);
     }
+    this.finish();
+  }
+
+  /** Closes the dialog after a name is accepted, and resumes the action that needed the name. */
+  finish() {
     if (!$("naming").open) return;
     $("naming").close();
-    this.on.named();
+    $("text").focus();
+    this.onNamed?.();
   }
 
   onNameless({ sorry }) {
@@ -159,6 +191,10 @@ export class Entry {
   }
 
   choose(name) {
+    if (this.room.all && name.includes("secret=")) {
+      this.signIn(name);
+      return;
+    }
     if (!isName(name)) {
       $("name-error").textContent =
         "Names must be 1 to 32 characters long, with no colons or line breaks.";
@@ -168,6 +204,30 @@ export class Entry {
     tab.set("reads", null);
     this.claim = name;
     if (this.isGreeted) this.on.send({ name });
+  }
+
+  /** Tries a sign-in key, which may be the fragment of a saved link. */
+  signIn(text) {
+    const fields = new URLSearchParams(text.slice(text.indexOf("#") + 1));
+    const [name, secret] = [fields.get("name") ?? "", fields.get("secret")];
+    const own = browser.get("name");
+    if (!isName(name) || !/^[0-9a-f]{32}$/.test(secret)) {
+      $("name-error").textContent = "This sign-in key is incomplete or mistyped. Copy all of it again.";
+    } else if (own && secret !== browser.get("secret")) {
+      $("name-error").textContent = `You are still signed in as ${quoted(own)}. Sign out first.`;
+    } else if (own) {
+      this.choose(name);
+    } else {
+      $("name-error").textContent = "Waiting for the server…";
+      Object.assign(this, { key: { name, secret }, claim: null });
+      this.on.reconnect();
+    }
+  }
+
+  /** Asks for a name, and calls `onNamed` if the person chooses one. */
+  ask(onNamed) {
+    this.open();
+    this.onNamed = onNamed;
   }
 
   /** Opens the dialog of the name, with the reason why the last one was refused. */
@@ -180,8 +240,8 @@ export class Entry {
     $("name").select();
   }
 
-  copyLink() {
-    $("device-link").select();
+  copyKey() {
+    $("sign-in-key").select();
     // Without TLS, there is no `navigator.clipboard`.
     $("copy").textContent = document.execCommand("copy") ? "Copied" : "Copy";
   }
@@ -195,20 +255,18 @@ export class Entry {
     $("name-cancel").textContent = name ? "Close" : "Just read";
     $("name-submit").textContent = name ? "Change" : "Join";
     $("name").readOnly = $("name-submit").disabled = $("name-submit").hidden = Boolean(login);
-    const rule = all ? "Your name is reserved for this browser." : "Names are not reserved in this room, so anyone can use any name.";
+    const paste = name ? "" : " If you already have a name, paste your sign-in key here.";
+    const rule = all ? `Your name is reserved for this browser.${paste}` : "Names are not reserved in this room, so anyone can use any name.";
     $("name-rule").textContent =
       login ? "Your name comes from your login and cannot be changed here." : rule;
     $("device").hidden = !all || login || !name;
-    const fields = new URLSearchParams({ name, secret: browser.get("secret") });
-    if (browser.get("code")) fields.set("code", browser.get("code"));
-    $("device-link").value = name ? `${location.origin}${location.pathname}#${fields}` : "";
+    $("sign-in-key").value = name ? new URLSearchParams({ name, secret: browser.get("secret") }) : "";
     $("moderating").hidden = !moderation;
     $("moderator-form").hidden = moderator;
     $("stop-moderating").hidden = !moderator;
     $("leaving").hidden = login || !(name || moderator || browser.get("name"));
-    const back = !all ? "" : " To get the name back later, save the link under “Use this name " +
-      "on another device”, or ask a moderator. Signing out does not reset votes or " +
-      "moderator blocks.";
+    const back = !all ? "" : " To get the name back later, save your sign-in key" +
+      `${moderation ? ", or ask a moderator" : ""}. Signing out does not reset votes or blocks.`;
     $("leaving-rule").textContent =
       `This browser will forget your name and all unsent text.${back}`;
   }

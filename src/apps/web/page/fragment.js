@@ -1,12 +1,10 @@
-// Links that bring a join code or a name in their fragment, which no server sees.
+// Links that bring a join code in their fragment, which no server sees.
 //
-// Anybody can write such a link, so following one never replaces what the browser has. A code is
-// stored only after the gateway has refused the stored one, and a name only where there is none.
+// Anybody can write such a link, so its code is stored only after the gateway has refused the stored
+// one. A link never signs anybody in, because it stays in the browser's history after a sign-out.
 
-import { isName } from "./session.js";
 import { notify } from "./status.js";
 import { browser } from "./storage.js";
-import { quoted } from "./texts.js";
 
 /** The readings of the last link's code that the gateway has not checked yet. */
 let offered = [];
@@ -35,30 +33,16 @@ export function useOfferedCode() {
   return Boolean(code);
 }
 
-/** Takes `#code=..` of an invitation, or `name` and `secret` of another device, and removes them
- * from the address. Returns whether the address had any. */
+/** Takes `#code=..` of an invitation, and removes all secrets from the address. Returns whether the
+ * address had any. */
 export function takeLink() {
   const fields = new URLSearchParams(location.hash.slice(1));
   if (!fields.has("code") && !fields.has("secret")) return false;
   offered = readings(fields);
   history.replaceState(null, "", location.pathname + location.search);
-  if (fields.has("secret")) takeName(fields.get("name") ?? "", fields.get("secret"));
-  return true;
-}
-
-function takeName(name, secret) {
-  const [own, ownSecret] = [browser.get("name"), browser.get("secret")];
-  const isForeign = ownSecret && ownSecret !== secret;
-  const question = `Post as ${quoted(name)} in this browser? Continue only if the link came ` +
-    "from your own device: whoever created it can post as you and see your votes.";
-  if (!/^[0-9a-f]{32}$/.test(secret) || !isName(name)) {
-    notify("This link is incomplete. Copy the entire link from the other device.");
-  } else if (own && isForeign) {
-    notify(`This link is for ${quoted(name)}, but you are still signed in as ${quoted(own)}. If ` +
-      "it came from your own device, click your name, sign out, and open the link again.",
-      { topic: "device" });
-  } else if (!isForeign || confirm(question)) {
-    browser.set("secret", secret);
-    browser.set("name", name);
+  if (fields.has("secret")) {
+    notify("A link cannot sign you in. Paste your sign-in key instead of a name, and delete this " +
+      "link from the browser's history.");
   }
+  return true;
 }

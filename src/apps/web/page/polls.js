@@ -140,7 +140,7 @@ export class Polls {
     $("secrecy").textContent = all
       ? "Other people, including moderators, see only the totals on this page. The room's " +
         "operator can find out how you voted, as can anyone who uses your browser or your " +
-        "“Use this name on another device” link."
+        "sign-in key."
       : "Other people see only the totals on this page. Anyone who can connect to the nodes " +
         "can list all votes.";
     $("choices-label").textContent = all

@@ -12,6 +12,9 @@ const FIRST_LINES = 300;
 /** The maximum number of unread lines that leave the count again if they are hidden. */
 const UNSEEN = 3000;
 
+/** The number of newest lines that the page keeps while the reader is far back. */
+const TAIL = 200;
+
 /** Returns the slot that the address names, or null. */
 const linked = () => (/^#\d{1,16}$/.test(location.hash) ? Number(location.hash.slice(1)) : null);
 
@@ -42,6 +45,8 @@ export class Reading {
     this.end = this.quiet = null;
     /** The end of the log when the page connected. The lines below it come in several messages. */
     this.backlogEnd = null;
+    /** All lines in `first..end`. The way back to them needs no answer, so it works in an outage. */
+    this.tail = { first: Infinity, lines: [] };
     this.seen = seen;
     /** The number of lines that came while the reader did not look, and the newest of them. */
     this.count = 0;
@@ -54,6 +59,17 @@ export class Reading {
     this.question = this.nextQuestion = this.target = this.opening = null;
     this.log.restart(null);
     this.log.mark(null);
+  }
+
+  /** Returns the lowest slot of any line that this part of the page holds. */
+  first() {
+    return Math.min(this.log.first ?? Infinity, this.tail.first);
+  }
+
+  /** Removes the lines below a slot, where retention has cut the history. */
+  onCut(slot) {
+    this.log.cut(slot);
+    this.tail.lines = this.tail.lines.filter(line => line.slot >= slot);
   }
 
   /** Returns the lines of a message that are not hidden. */
@@ -72,6 +88,7 @@ export class Reading {
       this.removed.set(author, Math.max(before, this.removed.get(author) ?? 0));
     }
     this.log.remove(line => this.isHidden(line));
+    this.tail.lines = this.tail.lines.filter(line => !this.isHidden(line));
     const unseen = this.unseen.filter(line => !this.isHidden(line));
     this.count -= this.unseen.length - unseen.length;
     this.unseen = unseen;
@@ -105,7 +122,11 @@ export class Reading {
       // More lines came than anybody could read: the log begins anew, unless somebody reads it.
       if (this.isLive() && this.log.isAtEnd()) this.log.restart(null);
       this.quiet = first;
+      this.tail = { first, lines: [] };
     }
+    this.tail.lines.push(...lines);
+    const dropped = this.tail.lines.splice(0, this.tail.lines.length - TAIL);
+    if (dropped.length) this.tail.first = dropped.at(-1).slot + 1;
     if (news.length) this.quiet = news.at(-1)[0] + 1;
     const isLive = this.isLive();
     this.end = Math.max(this.end, next);
@@ -169,8 +190,8 @@ export class Reading {
     if (linked() !== null) history.replaceState(null, "", location.pathname + location.search);
     this.log.mark(null);
     if (!this.isLive()) {
-      this.log.restart(this.end);
-      this.ask({ older: this.end });
+      this.log.restart(null);
+      this.log.add(this.tail.first, this.end, this.tail.lines, false);
     }
     this.log.goToEnd();
     this.look();
@@ -181,6 +202,7 @@ export class Reading {
     if (!this.question) this.on.send(question);
     else this.nextQuestion = question;
     this.question ??= question;
+    this.drawButtons();
   }
 
   /** Repeats the open question on a new connection. */
@@ -229,10 +251,20 @@ export class Reading {
       this.unseen = [];
       this.seen = Math.max(this.seen, this.end);
     }
+    this.drawButtons();
+    this.on.change();
+  }
+
+  drawButtons() {
+    const asked = { ...this.question, ...this.nextQuestion };
+    for (const [kind, word] of [["older", "earlier"], ["newer", "later"]]) {
+      const text = kind in asked ? `Waiting for ${word} messages…` : `Show ${word} messages`;
+      // The buttons are part of the log, whose changes a screen reader reads out.
+      if ($(kind).textContent !== text) $(kind).textContent = text;
+    }
     $("newer").hidden = this.isLive();
     $("newest").hidden = this.isLive() && this.log.isAtEnd();
     const label = this.count ? counted(this.count, "new message") : "Latest messages";
     $("newest").textContent = `${label} ↓`;
-    this.on.change();
   }
 }

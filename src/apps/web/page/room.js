@@ -50,7 +50,6 @@ const entry = new Entry({
   send,
   reconnect,
   change: drawReader,
-  named: () => composer.submit(),
   signedOut,
 });
 const moderation = new Moderation({ act, send });
@@ -73,7 +72,7 @@ const invitation = new Invitation(send);
 const projector = new Projector({ send, act, opened: () => invitation.show() });
 const exporter = new Export(send);
 const composer = new Composer(texts => {
-  if (!hasName()) return false;
+  if (!hasName(() => composer.submit())) return false;
   for (const text of texts) session.say(entry.you.name, text);
   sendDue();
   reading.goToNewest();
@@ -85,7 +84,7 @@ const link = new Link({
     isSameLog = session.log === null;
     const credentials = entry.credentials();
     const { hello } = session.hello(credentials.name);
-    const lowest = Math.min(reading.log.first ?? Infinity, search.first);
+    const lowest = Math.min(reading.first(), search.first);
     const first = lowest === Infinity ? null : lowest;
     link.send({ hello: { ...hello, ...credentials, first, elsewhere: isElsewhere } });
   },
@@ -145,7 +144,7 @@ const on = {
     reading.onLines(first, next, session.onLines(first, next, lines), entry.you.name);
     drawWaiting();
   },
-  begins: slot => reading.log.cut(slot),
+  begins: slot => reading.onCut(slot),
   older: answer => reading.onAnswer("older", answer),
   newer: answer => reading.onAnswer("newer", answer),
   around: answer => reading.onAnswer("around", answer),
@@ -241,13 +240,12 @@ function reconnect() {
   link.open();
 }
 
-/** Drops what this tab has of the person who has signed out, and loads the page again. */
+/** Loads the page again, which drops what this tab has stored for the person who has signed out. */
 function signedOut() {
   if (!session.keep()) send("bye");
   link.close();
   session = new Session(null);
   composer.set("");
-  tab.set("reads", null);
   location.reload();
 }
 
@@ -285,9 +283,9 @@ function report(action, outcome) {
   notify(`${ofAction(action)} ${outcome}`, again);
 }
 
-/** Returns whether the person has a name, and asks for one if not. */
-function hasName() {
-  if (!entry.you.name) entry.open();
+/** Returns whether the person has a name, and asks for one if not. `onNamed` follows the answer. */
+function hasName(onNamed) {
+  if (!entry.you.name) entry.ask(onNamed);
   return Boolean(entry.you.name);
 }
 

@@ -61,7 +61,8 @@ export class Session {
 
   say(name, text) {
     this.last += 1;
-    this.outbox.push({ number: this.last, name, text });
+    // `from` is the lowest slot that the line can get, or null while that is unknown.
+    this.outbox.push({ number: this.last, name, text, from: this.next });
   }
 
   act(action) {
@@ -102,7 +103,9 @@ export class Session {
     if (at < 0) return null;
     const [line] = this.outbox.splice(at, 1);
     this.sent -= 1;
-    if (slot !== null && !(slot < this.next)) this.decided.push({ ...line, slot });
+    if (slot === null) return line;
+    for (const later of this.outbox) later.from = Math.max(later.from ?? 0, slot + 1);
+    if (!(slot < this.next)) this.decided.push({ ...line, slot });
     return line;
   }
 
@@ -111,9 +114,11 @@ export class Session {
     const from = this.next ?? first;
     const news = lines.filter(([slot]) => slot >= from);
     this.next = Math.max(from, next);
-    // The log can be faster than the answer. Then the line must not show twice.
-    for (const [, name, text] of news) {
-      const own = this.outbox.find(line => !line.isShown && line.name === name && line.text === text);
+    // The log can be faster than the answer. Then the line must not show twice. An older line with
+    // the same text must not hide it.
+    for (const [slot, name, text] of news) {
+      const own = this.outbox.find(line =>
+        !line.isShown && slot >= (line.from ?? Infinity) && line.name === name && line.text === text);
       if (own) own.isShown = true;
     }
     this.decided = this.decided.filter(line => line.slot >= this.next);
@@ -127,7 +132,7 @@ export class Session {
 
   /** Returns what the next page of this tab needs to go on; null if that is nothing. */
   keep() {
-    const outbox = this.outbox.map(({ number, name, text }) => ({ number, name, text }));
+    const outbox = this.outbox.map(({ number, name, text, from }) => ({ number, name, text, from }));
     const { id, last, log, actions } = this;
     return outbox.length || actions.length ? { id, last, log, outbox, actions } : null;
   }

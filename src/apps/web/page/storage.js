@@ -46,4 +46,11 @@ export const browser = new Store("localStorage");
 /** The values of this tab. */
 export const tab = new Store("sessionStorage");
 
+// A tab that showed another site during a sign-out still has the unsent text of the former user.
+const lastSignOut = browser.get("signed-out") ?? "never";
+if ((tab.get("signed-out") ?? lastSignOut) !== lastSignOut) {
+  for (const key of ["draft", "session", "reads"]) tab.set(key, null);
+}
+tab.set("signed-out", lastSignOut);
+
 export const isBlocked = ![browser, tab].every(it => it.set("probe", 1) && it.set("probe", null));

@@ -22,6 +22,9 @@ const SEARCHED_SLOTS: u32 = 1000;
 /// A read of lines, which yields `None` if the nodes refuse the gateway.
 type Read<'a> = BoxFuture<'a, Option<Span>>;
 
+/// The check of a name, which yields its claim, or the text that explains a refusal.
+type NameCheck<'a> = BoxFuture<'a, Result<Option<Member>, String>>;
+
 /// The cluster behind the room's lines and names. A hub chooses it once, when it opens.
 pub(super) trait Backend: Send + Sync {
     /// Returns the service and session id for a page's id, which is given as text and as a number.
@@ -36,7 +39,7 @@ pub(super) trait Backend: Send + Sync {
     /// Returns a page of the lines that match `term`, before a slot or the end of the log.
     fn search<'a>(&'a self, hub: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a>;
     /// Checks that the actor may use its name, and returns the name's claim if it has one.
-    fn check_name(&self, by: Actor, claims: bool) -> BoxFuture<'_, Result<Option<Member>, String>>;
+    fn check_name<'a>(&'a self, hub: &'a Hub, by: Actor, claims: bool) -> NameCheck<'a>;
 }
 
 impl Backend for RoomClient {
@@ -80,7 +83,7 @@ impl Backend for RoomClient {
         Box::pin(async move { Some(Span::of_room(&page.await.ok()?)) })
     }
 
-    fn check_name(&self, by: Actor, claims: bool) -> BoxFuture<'_, Result<Option<Member>, String>> {
+    fn check_name<'a>(&'a self, hub: &'a Hub, by: Actor, claims: bool) -> NameCheck<'a> {
         Box::pin(async move {
             let name = by.name.clone();
             let outcome = match by.proof {
@@ -89,7 +92,9 @@ impl Backend for RoomClient {
             };
             match outcome {
                 Ok(member) => Ok(Some(member)),
-                Err(error) => Err(name_refusal::explain(self, name, error).await),
+                Err(error) => {
+                    Err(name_refusal::explain(self, name, error, hub.has_moderator()).await)
+                }
             }
         })
     }
@@ -129,7 +134,7 @@ impl Backend for QueryClient {
         })
     }
 
-    fn check_name(&self, _: Actor, _: bool) -> BoxFuture<'_, Result<Option<Member>, String>> {
+    fn check_name<'a>(&'a self, _: &'a Hub, _: Actor, _: bool) -> NameCheck<'a> {
         Box::pin(async { Ok(None) })
     }
 }

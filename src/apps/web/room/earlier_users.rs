@@ -41,6 +41,8 @@ pub(super) struct Restrictions {
     blocked: Option<String>,
     /// The claim and the name under which the browser has voted, by poll.
     voters: BTreeMap<u64, (ClaimId, String)>,
+    /// Whether the room has a moderator, who can lift these restrictions.
+    has_moderator: bool,
 }
 
 impl Restrictions {
@@ -48,7 +50,8 @@ impl Restrictions {
     pub(super) async fn fetch(hub: &Hub, users: &[EarlierUser]) -> Result<Restrictions, String> {
         let (Some(room), [_, ..]) = (&hub.room, users) else { return Ok(Restrictions::default()) };
         let _permit = hub.reads.acquire().await;
-        Ok(Restrictions::new(users, &room.name_rows().await.map_err(sentence)?))
+        let rows = room.name_rows().await.map_err(sentence)?;
+        Ok(Restrictions { has_moderator: hub.has_moderator(), ..Restrictions::new(users, &rows) })
     }
 
     fn new(users: &[EarlierUser], rows: &[NameRow]) -> Restrictions {
@@ -81,13 +84,14 @@ impl Person {
     /// Checks that no earlier user of the browser has voted in a poll.
     pub(super) fn check_vote(&self, poll: u64) -> Result<(), String> {
         let Some((claim, name)) = self.restrictions.voters.get(&poll) else { return Ok(()) };
-        // An earlier user who returns with the link for another device sees the own vote.
+        // An earlier user who returns with a sign-in key sees the own vote.
         if self.claim == Some(*claim) || self.votes.keys().any(|own| own.0 == poll) {
             return Ok(());
         }
-        Err(format!(
-            "This browser has already voted in this poll as “{name}”. To vote again from this \
-             browser, ask a moderator to free up that user name."
-        ))
+        let mut why = format!("This browser has already voted in this poll as “{name}”.");
+        if self.restrictions.has_moderator {
+            why += " To vote again from this browser, ask a moderator to free up that user name.";
+        }
+        Err(why)
     }
 }

@@ -192,6 +192,11 @@ impl Hub {
         }
     }
 
+    /// Whether anybody can sign in as a moderator at this gateway.
+    fn has_moderator(&self) -> bool {
+        self.admission.rules.secrets.borrow().moderator.is_some()
+    }
+
     fn greeting(&self, visitor: &Visitor) -> ToPage {
         ToPage::Room(Greeting {
             name: self.clusters.chat.short_name().to_owned(),
@@ -200,7 +205,7 @@ impl Hub {
             locks: self.clusters.locks.is_some(),
             others: self.others.clone(),
             all: self.room.is_some(),
-            moderation: self.admission.rules.secrets.borrow().moderator.is_some(),
+            moderation: self.has_moderator(),
             login: self.admission.rules.user_header.is_some(),
             log: self.nodes.log.borrow().text(),
             pass: self.admission.pass(visitor),

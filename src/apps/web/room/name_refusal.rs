@@ -13,11 +13,17 @@ use crate::services::all::messages::Holder;
 use crate::services::all::{Name, Refusal};
 
 const TAKEN: &str = "This name is already taken. Choose a different name. If the name is yours, \
-    select “Use this name on another device” in your original browser and open the link here. You \
-    can also ask a moderator to free up the name.";
+    paste your sign-in key here. To find the key, click your name in your original browser.";
+
+const ASK_MODERATOR: &str = " You can also ask a moderator to free up the name.";
 
 /// Returns the text for a person who has asked for this name.
-pub(super) async fn explain(room: &RoomClient, name: Name, error: Error) -> String {
+pub(super) async fn explain(
+    room: &RoomClient,
+    name: Name,
+    error: Error,
+    has_moderator: bool,
+) -> String {
     let Error::Refused(
         refusal @ (Refusal::NameTaken | Refusal::NameOfToken | Refusal::NameBlocked),
     ) = error
@@ -26,13 +32,17 @@ pub(super) async fn explain(room: &RoomClient, name: Name, error: Error) -> Stri
     };
     let Ok(held) = room.names().await else { return sentence(refusal) };
     // The skeletons of a full room take a while, during which other tabs must go on.
-    let text = spawn_blocking(move || text_for(&name, refusal, &held)).await;
+    let text = spawn_blocking(move || text_for(&name, refusal, &held, has_moderator)).await;
     text.unwrap_or_else(|_| sentence(refusal))
 }
 
-fn text_for(name: &Name, refusal: Refusal, held: &[(Name, Holder)]) -> String {
+fn text_for(name: &Name, refusal: Refusal, held: &[(Name, Holder)], has_moderator: bool) -> String {
     if held.iter().any(|(other, _)| other.folded == name.folded) {
-        return if refusal == Refusal::NameTaken { TAKEN.to_owned() } else { sentence(refusal) };
+        return match refusal {
+            Refusal::NameTaken if has_moderator => format!("{TAKEN}{ASK_MODERATOR}"),
+            Refusal::NameTaken => TAKEN.to_owned(),
+            _ => sentence(refusal),
+        };
     }
     // A block is that of the browser, unless the similar name itself is blocked.
     let is_cause = |holder| (holder == Holder::Blocked) == (refusal == Refusal::NameBlocked);
@@ -56,7 +66,7 @@ mod tests {
     fn name_rejection_reports_the_look_alike_name() {
         let held = [("Marnie", Holder::Browser), ("แดง", Holder::Login), ("Ian", Holder::Blocked)];
         let held = held.map(|(name, holder)| (Name::new(name), holder));
-        let text = |name, refusal| text_for(&Name::new(name), refusal, &held);
+        let text = |name, refusal| text_for(&Name::new(name), refusal, &held, true);
         for (name, refusal, other) in [
             ("Mamie", Refusal::NameTaken, "“Marnie”"),
             ("แตง", Refusal::NameTaken, "“แดง”"),
@@ -65,7 +75,7 @@ mod tests {
             let text = text(name, refusal);
             assert!(text.contains(other) && !text.contains("moderator"), "{text}");
         }
-        assert_eq!(text("marnie", Refusal::NameTaken), TAKEN);
+        assert_eq!(text("marnie", Refusal::NameTaken), format!("{TAKEN}{ASK_MODERATOR}"));
         for name in ["Mamie", "ian"] {
             assert_eq!(text(name, Refusal::NameBlocked), sentence(Refusal::NameBlocked));
         }

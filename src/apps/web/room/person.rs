@@ -270,7 +270,7 @@ impl<'a> UserActions<'a> {
     async fn identify(&self, name: &str, claims: bool) -> Result<(), String> {
         self.check_earlier_users().await?;
         let by = actor(self.visitor, name, self.moderator_secret.is_some());
-        let member = self.hub.backend.check_name(by, claims).await?;
+        let member = self.hub.backend.check_name(self.hub, by, claims).await?;
         self.person.send_modify(|person| {
             if let Some(all::Member { name, claim, votes }) = member {
                 person.name = Some(String::from_utf8_lossy(&name).into_owned());

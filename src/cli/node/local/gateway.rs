@@ -132,7 +132,7 @@ impl Gateway {
         };
         Some(format!(
             "All nodes have exited. {subject} waiting for them: restart the nodes with the \
-             commands above, or press Ctrl-C to stop."
+             commands above, each in its own terminal, or press Ctrl-C to stop."
         ))
     }
 

@@ -58,6 +58,7 @@ fn invite(browser: &Browser, address: &str) -> Result<String, Failed> {
     browser.sees("#state", "1 of 1 node is up.")?;
     browser.click("#empty .invite")?;
     browser.sees("#invitation-error", "only on this computer")?;
+    browser.sees("#invitation-error", "--web 0.0.0.0:7080")?;
     browser.fill("#address", address)?;
     browser.wait_for("!qr.matches('.stale')")?;
     browser.check_accessibility()?;
@@ -136,7 +137,7 @@ fn hostile_links(browser: &Browser, address: &str) -> Result<(), Failed> {
         browser.say(&format!("after {}", rest.len()))?;
         assert_eq!(browser.run(stored)?, before, "{rest}");
     }
-    browser.sees("#notices", "you are still signed in as")
+    browser.sees("#notices", "A link cannot sign you in.")
 }
 
 /// Fails if the page does not save the parts of an export as one file.

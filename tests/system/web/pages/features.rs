@@ -193,15 +193,14 @@ fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
     browser.say("sorry").map(drop)
 }
 
-/// Fails if the link does not bring the name, or if its secret stays in the address.
+/// Fails if the sign-in key does not bring the name, or brings the rights of a moderator.
 fn second_device(browser: &Browser, address: &str) -> Result<(), Failed> {
     browser.click("#me")?;
-    let fragment =
-        browser.run("return new URL(document.getElementById('device-link').value).hash")?;
+    let key = browser.run("return document.getElementById('sign-in-key').value")?;
     let size = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;
-    browser.go(&format!("{address}{}", fragment.as_str().ok_or("a link")?))?;
-    assert_eq!(browser.run("return location.href")?, json!(address));
+    browser.go(address)?;
+    browser.submit("#name", key.as_str().ok_or("a key")?)?;
     browser.sees("#me", "You are ann")?;
     browser.say("from my phone")?;
     browser.sees_no("#manage")?;

@@ -6,6 +6,7 @@ use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::person::Person;
+use super::room::Room;
 use super::{Gateway, log, running_all};
 use crate::support::Run;
 use crate::support::browser::Browser;
@@ -116,4 +117,29 @@ pub(super) async fn poor_browser() -> Result<(), Failed> {
     // A busy machine may cost one connection.
     assert!(browser.run("return sockets")?.as_u64() <= Some(2));
     Ok(())
+}
+
+/// Fails if the way from an old message back to the newest ones needs the nodes, or if a request
+/// for earlier messages gives no feedback or is dropped.
+pub(super) async fn old_lines() -> Result<(), Failed> {
+    let mut room = Room::start("").await?;
+    let lines: String = (0..700).map(|line| format!("line {line}\n")).collect();
+    room.cluster.command("chat --name=ines").run_with(format!("needle\n{lines}"))?.success()?;
+    room.join("a", "ann")?;
+    let browser = &room.browser;
+    browser.slot_of("line 699")?;
+    browser.click("#search")?;
+    browser.submit("#query", "needle")?;
+    browser.click("#found a")?;
+    browser.sees(".linked", "needle")?;
+
+    room.cluster.kill(NodeId(0));
+    browser.submit("#text", "hello")?;
+    browser.slot_of("line 699")?;
+    browser.click("#older")?;
+    browser.sees("#older", "Waiting for earlier messages")?;
+    room.cluster.start(NodeId(0))?;
+    browser.slot_of("line 400")?;
+    browser.sees("#older", "Show earlier messages")?;
+    browser.slot_of("hello").map(drop)
 }

@@ -83,6 +83,15 @@ impl Browser {
         self.sees_no("#naming")
     }
 
+    /// Signs out, and waits until the page asks the next person for a name.
+    pub(super) fn sign_out(&self) -> Result<(), Failed> {
+        self.run("window.isOld = true; naming.open || me.click()")?;
+        self.click("#leaving summary")?;
+        self.click("#sign-out")?;
+        self.wait_for("!window.isOld")?;
+        self.sees("#naming-title", "What is your name?")
+    }
+
     /// Signs in as a moderator.
     pub(super) fn moderate(&self, secret: &str) -> Result<(), Failed> {
         self.click("#me")?;

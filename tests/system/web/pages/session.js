@@ -57,6 +57,14 @@ same("no line yet, and the same log", [after, log], [null, "first"]);
 same("again, with the same ids", [later.expire(60_000), later.due(60_000)], [[], sent.slice(0, 2)]);
 same("a question that the cluster may have forgotten", later.expire(600_000), [{ ask: {} }]);
 
+const twice = new Session(null);
+twice.onLines(0, 3, []);
+for (const text of ["ok", "ok"]) twice.say("ann", text);
+twice.due();
+twice.onTaken(1, 3);
+twice.onLines(3, 4, [[3, "ann", "ok"]]);
+same("an equal line that was answered", twice.waiting().map(line => line.number), [2]);
+
 const many = new Session(null);
 for (let line = 0; line < 50; line += 1) many.say("ann", "x");
 same("a few at a time", many.due().length, 20);

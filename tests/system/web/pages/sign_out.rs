@@ -30,14 +30,6 @@ pub(super) async fn shared_computer() -> Result<(), Failed> {
     block(&teacher, &lab)
 }
 
-fn sign_out(browser: &Browser) -> Result<(), Failed> {
-    browser.run("window.isOld = true; naming.open || me.click()")?;
-    browser.click("#leaving summary")?;
-    browser.click("#sign-out")?;
-    browser.wait_for("!window.isOld")?;
-    browser.sees("#naming-title", "What is your name?")
-}
-
 fn free(teacher: &Person, name: &str) -> Result<(), Failed> {
     let browser = teacher.front()?;
     browser.click("#manage")?;
@@ -54,7 +46,7 @@ fn free(teacher: &Person, name: &str) -> Result<(), Failed> {
 fn privacy(browser: &Browser) -> Result<(), Failed> {
     let secret = browser.run("return JSON.parse(localStorage['indelible:/:secret'])")?;
     browser.fill("#text", "a private draft")?;
-    sign_out(browser)?;
+    browser.sign_out()?;
     browser.forgets(secret.as_str().ok_or("a secret")?)?;
     browser.forgets("a private draft")?;
     browser.submit("#name", "ann")?;
@@ -68,14 +60,14 @@ fn privacy(browser: &Browser) -> Result<(), Failed> {
 /// next poll is barred too.
 fn one_vote(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     let browser = lab.front()?;
-    sign_out(browser)?;
+    browser.sign_out()?;
     browser.join("cleo")?;
     browser.sees(".poll", "has already voted in this poll as “ann”")?;
     browser.sees_no(".vote button")?;
     free(teacher, "ann")?;
     lab.front()?.click(".vote :last-child")?;
     browser.sees(".poll", "2 votes")?;
-    sign_out(browser)?;
+    browser.sign_out()?;
     browser.join("dan")?;
     browser.sees(".poll", "has already voted in this poll as “cleo”")?;
     teacher.front()?.close_poll()?;
@@ -90,7 +82,7 @@ fn one_vote(teacher: &Person, lab: &Person) -> Result<(), Failed> {
 fn block(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     let browser = lab.front()?;
     browser.say("polite")?;
-    sign_out(browser)?;
+    browser.sign_out()?;
     browser.join("sam")?;
     let slot = browser.say("rude")?;
     teacher.front()?.click(&format!("[id='{slot}'] .hide"))?;
@@ -98,7 +90,7 @@ fn block(teacher: &Person, lab: &Person) -> Result<(), Failed> {
         browser.click(control)?;
     }
     lab.front()?.sees("#name-error", "blocked")?;
-    sign_out(browser)?;
+    browser.sign_out()?;
     browser.submit("#name", "eve")?;
     browser.sees("#name-error", "blocked because it was used by “sam”")?;
     free(teacher, "sam")?;
