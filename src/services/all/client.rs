@@ -66,12 +66,6 @@ impl RoomClient {
         self.member(&Command::Identify { by }).await
     }
 
-    /// Hides a line, as its author or as a moderator.
-    pub(crate) async fn hide(&self, by: Actor, line: Slot) -> Result<(), Error> {
-        let claim = self.line(line).await?.ok_or(Refusal::NoSuchLine)?.claim;
-        self.send(&Command::Hide { by, line, claim }).await.map(drop)
-    }
-
     /// Votes in a poll. Returns the recorded choice, which is the name's first vote.
     pub(crate) async fn vote(&self, by: Actor, poll: PollId, choice: u8) -> Result<u8, Error> {
         match self.send(&Command::Vote { by, poll, choice }).await? {

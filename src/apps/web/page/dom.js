@@ -2,6 +2,9 @@
 
 const COLOURS = 6;
 
+/** The time within which two taps or key presses count as a double click. */
+const DOUBLE_CLICK = 500;
+
 export const $ = id => document.getElementById(id);
 
 export function make(name, properties, ...children) {
@@ -13,13 +16,24 @@ export function make(name, properties, ...children) {
 export const button = (className, textContent, onclick) =>
   make("button", { type: "button", className, textContent, onclick });
 
-/** Returns a button for an action that cannot be undone. The button asks once. */
+/** Returns a button for an action that cannot be undone. The button asks once, and a double click
+ * does not answer. The style reserves the width of both texts, so that the button stays in place. */
 export function carefulButton(className, label, question, onclick) {
-  const element = button(className, label, () => {
-    if (element.textContent === label) element.textContent = question;
-    else onclick();
+  let askedAt = null;
+  const element = button(`${className} careful`, label, ({ detail: clicks, timeStamp }) => {
+    if (askedAt === null) {
+      ask(timeStamp);
+    } else if (clicks < 2 && timeStamp - askedAt > DOUBLE_CLICK) {
+      ask(null);
+      onclick();
+    }
   });
-  element.onblur = () => { element.textContent = label; };
+  const ask = time => {
+    askedAt = time;
+    [element.textContent, element.dataset.other] = time === null ? [label, question] : [question, label];
+  };
+  element.onblur = () => ask(null);
+  ask(null);
   return element;
 }
 

@@ -123,7 +123,8 @@ export class Entry {
   /** Handles a report, which answers `hello`, `moderate` and `name` in this order, or is news. */
   onYou(you) {
     const [before, isFirst] = [this.you, !this.hasAnswer];
-    this.you = you;
+    // The secret is checked after `hello`. Until then, a reconnect must not end the moderator's work.
+    this.you = isFirst && this.secret ? { ...you, moderator: before.moderator } : you;
     this.hasAnswer = true;
     if (this.key && you.name) browser.set("secret", this.key.secret);
     if (you.name && !this.room.login) browser.set("name", you.name);
@@ -132,7 +133,7 @@ export class Entry {
     const isAnswer = this.secret && (you.moderator || you.sorry);
     const isDemoted = before.moderator && !you.moderator;
     if (this.key) this.onKey(you);
-    else if (!isFirst && (isAnswer || isDemoted)) this.onModerate(you);
+    else if (!isFirst && (isAnswer || isDemoted)) this.onModerate(you, before);
     else if (this.claim && (isClaimed || (you.sorry && !isFirst))) this.onClaim(isClaimed);
     else if (!you.name && !this.claim && (before.name || !this.wasAsked)) this.onNameless(you);
     // Another tab has chosen the name.
@@ -141,9 +142,10 @@ export class Entry {
     this.on.change();
   }
 
-  onModerate({ moderator, sorry }) {
+  onModerate({ moderator, sorry }, before) {
     browser.set("moderator", moderator ? this.secret : null);
     this.secret = null;
+    if (moderator && before.moderator) return;
     if (moderator) $("naming").close();
     else if ($("naming").open) $("moderator-error").textContent = sorry;
     else notify(sorry);

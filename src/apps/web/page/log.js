@@ -113,7 +113,11 @@ export class Log {
   }
 
   showIfEmpty() {
-    $("empty").hidden = !$("older").hidden || list.querySelector("li[id]") !== null;
+    $("empty").hidden = !$("older").hidden || !this.isEmpty();
+  }
+
+  isEmpty() {
+    return list.querySelector("li[id]") === null;
   }
 
   /** Keeps a screen reader from reading out the changes of this moment. */

@@ -14,6 +14,8 @@ export class Moderation {
     /** The line that the dialog shows. */
     this.line = null;
     this.isModerator = false;
+    /** The blocked names in the last report, as one text. */
+    this.blocked = "";
     this.settings = { closed: false, polls_restricted: false, notice: "" };
     onSubmit("hiding-form", () => {
       const { slot } = this.line;
@@ -59,7 +61,10 @@ export class Moderation {
     if (this.line && isHidden(this.line)) $("hiding").close();
   }
 
-  onYou({ name, moderator }) {
+  onYou({ name, moderator, blocked }) {
+    // "Free" must know about the blocks of other moderators.
+    if (String(blocked) !== this.blocked && !this.names.isBusy) this.names.load();
+    this.blocked = String(blocked);
     this.isModerator = moderator;
     this.names.own = name;
     document.body.classList.toggle("moderator", moderator);

@@ -46,12 +46,15 @@ export class Names {
     this.selected = new Set();
     /** Whether an action of the moderator has no answer yet. */
     this.isBusy = false;
+    /** The names in the answered parts of the present actions, by the kind of action. */
+    this.done = {};
     this.limit = ROWS;
     // A selection never includes names that the filters leave out.
     for (const id of ["name-filter", "name-after"]) {
       $(id).oninput = () => this.select([]);
     }
     $("name-order").onchange = () => this.draw();
+    $("unblock").onchange = $("hide-all").onchange = () => this.drawCount();
     $("all-names").onchange = () => this.select($("all-names").checked ? this.listed() : []);
     $("more-names").onclick = () => {
       this.limit += ROWS;
@@ -87,7 +90,16 @@ export class Names {
   /** Loads the list again when the last action has its answer. */
   setBusy(isBusy) {
     if (this.isBusy && !isBusy) this.load();
+    if (!isBusy) this.done = {};
     this.isBusy = isBusy;
+  }
+
+  /** Records a successful action. If it is a part of a long list, returns the list so far. */
+  withEarlierParts(action) {
+    const [[kind, { names }]] = Object.entries(action);
+    if (!names) return action;
+    this.done[kind] = [...this.done[kind] ?? [], ...names];
+    return { [kind]: { names: this.done[kind] } };
   }
 
   onNames({ rows, last }) {
@@ -115,11 +127,19 @@ export class Names {
     this.draw();
   }
 
+  selectedBlocks() {
+    return this.rows.filter(it => it.holder === "blocked" && this.selected.has(it.name)).map(it => it.name);
+  }
+
   submit(kind) {
     $("manage-status").className = "soft";
     $("manage-status").textContent = "Waiting for the server…";
     const hide = $("hide-all").checked;
-    for (const names of parts(this.selected)) this.on.act({ [kind]: { names, hide } });
+    const kept = new Set(kind === "free_names" && !$("unblock").checked ? this.selectedBlocks() : []);
+    // Blocking a name again hides its messages, and keeps the block.
+    for (const names of parts(hide ? kept : [])) this.on.act({ block_names: { names, hide } });
+    const others = [...this.selected].filter(name => !kept.has(name));
+    for (const names of parts(others)) this.on.act({ [kind]: { names, hide } });
     $("hide-all").checked = false;
     $("name-count").focus();
     this.select([]);
@@ -143,7 +163,12 @@ export class Names {
     $("name-count").textContent = this.count ? `${size} of ${counted(this.count, "name")} selected` : nothing;
     $("all-names").checked = size > 0;
     $("all-names").indeterminate = size > 0 && size < this.count;
-    $("free").disabled = $("block").disabled = !size;
+    const blocks = this.selectedBlocks().length;
+    $("unblock").checked &&= blocks > 0;
+    $("unblock").parentElement.hidden = !blocks;
+    $("unblock-text").textContent = `Also lift the block of ${counted(blocks, "selected name")} when freeing`;
+    $("block").disabled = !size;
+    $("free").disabled = !size || (size === blocks && !$("unblock").checked && !$("hide-all").checked);
   }
 
   row({ name, holder, since, used, lines }, selectUpToHere) {

@@ -122,11 +122,11 @@ export class Polls {
     $("ask").onclick = () => on.hasName() && $("asking").showModal();
     onSubmit("asking-form", () => this.ask());
     $("all-results").onclick = () => {
-      $("results").replaceChildren();
-      $("earlier-results").hidden = true;
+      this.clearReview();
       $("reviewing").showModal();
       this.review(null);
     };
+    $("reviewing").addEventListener("close", () => $("reviewing").open || this.clearReview());
     $("dismiss").onclick = () => {
       this.markSeen();
       $("log").focus();
@@ -262,8 +262,20 @@ export class Polls {
     this.drawFront();
   }
 
+  /** Returns the ids of the polls under "All results". */
+  reviewed() {
+    return [...$("results").children].map(it => it.pollId);
+  }
+
+  clearReview() {
+    this.question = null;
+    $("results").replaceChildren();
+    $("earlier-results").hidden = true;
+  }
+
   review(before) {
     this.question = { results: before };
+    $("reviewed").textContent = "Waiting for the results…";
     this.resume();
   }
 
@@ -276,8 +288,10 @@ export class Polls {
     if (JSON.stringify({ results: before }) !== JSON.stringify(this.question)) return;
     this.question = null;
     this.next = next;
+    $("reviewed").textContent = "";
     for (const poll of past.filter(({ id }) => !$(`result-${id}`) && !this.hidden.has(id))) {
-      $("results").append(Object.assign(result(poll, this.on), { id: `result-${poll.id}` }));
+      const marks = { id: `result-${poll.id}`, pollId: poll.id };
+      $("results").append(Object.assign(result(poll, this.on), marks));
     }
     $("earlier-results").hidden = next === null;
   }

@@ -92,6 +92,7 @@ export class Reading {
     const unseen = this.unseen.filter(line => !this.isHidden(line));
     this.count -= this.unseen.length - unseen.length;
     this.unseen = unseen;
+    this.askIfAllHidden();
     this.look();
   }
 
@@ -133,6 +134,7 @@ export class Reading {
     this.log.add(first, next, lines, isLive);
     if (isFirst) {
       this.open(first);
+      this.askIfAllHidden();
     } else if (this.opening && !this.target && lines[0]?.slot < this.backlogEnd) {
       // The next part of the backlog must not move the page from the place at which it has opened.
       this.arrive(this.opening);
@@ -192,6 +194,7 @@ export class Reading {
     if (!this.isLive()) {
       this.log.restart(null);
       this.log.add(this.tail.first, this.end, this.tail.lines, false);
+      this.askIfAllHidden();
     }
     this.log.goToEnd();
     this.look();
@@ -213,6 +216,12 @@ export class Reading {
   /** Asks whether the log is empty, since the gateway sends nothing of such a log by itself. */
   askIfEmpty() {
     setTimeout(() => this.end === null && this.on.send({ newer: 0 }), FIRST_LINES);
+  }
+
+  /** Asks for earlier lines if the log shows none, as after the cleanup of a flood. */
+  askIfAllHidden() {
+    const { log } = this;
+    if (!this.question && log.isEmpty() && log.first > log.begins) this.ask({ older: log.first });
   }
 
   /** Handles an answer of this kind: `older`, `newer` or `around`. */

@@ -17,11 +17,14 @@ import { Session, VERSION } from "./session.js";
 import { Status, announce, dismiss, notify, succeed } from "./status.js";
 import { browser, tab } from "./storage.js";
 import { ofAction, ofChange, ofSuccess, quoted } from "./texts.js";
-import { forgetUsers, logOfUsers, recordUse } from "./users.js";
+import { forgetUsers, logOfUsers, ownClaims, recordUse } from "./users.js";
 import { folded } from "./words.js";
 
 /** The time without a new line after which the nodes can forget the session. */
 const REST = 60_000;
+
+/** The maximum number of polls in `hello`, which must fit into one message. */
+const POLLS = 500;
 
 $("unloaded").remove();
 for (const part of document.querySelectorAll("body > [hidden]")) part.hidden = false;
@@ -86,7 +89,8 @@ const link = new Link({
     const { hello } = session.hello(credentials.name);
     const lowest = Math.min(reading.first(), search.first);
     const first = lowest === Infinity ? null : lowest;
-    link.send({ hello: { ...hello, ...credentials, first, elsewhere: isElsewhere } });
+    const ids = [projector.id, ...polls.reviewed()].filter(Number.isInteger).slice(0, POLLS);
+    link.send({ hello: { ...hello, ...credentials, first, polls: ids, elsewhere: isElsewhere } });
   },
   message(message) {
     status.onConnected();
@@ -175,7 +179,9 @@ const on = {
     if (why) report(action, `was rejected. ${why}`);
     else if (action.vote) polls.onVoted(action.vote);
     else if ("block_author" in action) succeed(ofSuccess(action));
-    const outcome = why ? `${ofAction(action)} was rejected. ${why}` : ofSuccess(action);
+    const outcome = why
+      ? `${ofAction(action)} was rejected. ${why}`
+      : ofSuccess(moderation.names.withEarlierParts(action));
     moderation.onDone(outcome, Boolean(why));
     if (!why) announce(outcome);
     sendDue();
@@ -187,6 +193,8 @@ const on = {
     status.onState(state);
   },
   polls(news) {
+    const claims = ownClaims();
+    for (const poll of news.open) poll.closable ||= claims.includes(poll.claim);
     polls.onPolls(news);
     projector.onPolls(news);
   },
@@ -330,7 +338,8 @@ function drawReader() {
   const now = JSON.stringify([name, moderator, room.all]);
   if (now === reader) return;
   reader = now;
-  const isOwn = line => name && folded(line.name) === folded(name);
+  const claims = ownClaims();
+  const isOwn = line => name && (folded(line.name) === folded(name) || claims.includes(line.claim));
   reading.log.setReader(name, line => room.all && (moderator || isOwn(line)));
 }
 

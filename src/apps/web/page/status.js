@@ -7,7 +7,7 @@ import { ofNodes, ofRefusal, ofSilence, time } from "./texts.js";
 /** The time after which a lost connection shows. Most often, the next attempt succeeds earlier. */
 const GRACE = 1000;
 
-/** The time for which a success shows. */
+/** The time for which a success shows, and for which an announcement stays. */
 const SUCCESS = 5000;
 
 const WAITS = "Messages and votes are queued in this tab and will be sent automatically.";
@@ -114,7 +114,12 @@ export function dismiss(topic) {
   [...$("notices").children].find(notice => notice.topic === topic)?.remove();
 }
 
-/** Has a screen reader read out a change that others see. */
+let announcing = null;
+
+/** Has a screen reader read out a change that others see. The text does not stay, since it may quote
+ * a poll that is hidden later. */
 export function announce(text) {
   $("spoken").textContent = text;
+  clearTimeout(announcing);
+  announcing = setTimeout(() => $("spoken").replaceChildren(), SUCCESS);
 }

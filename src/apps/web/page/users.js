@@ -18,6 +18,9 @@ export const logOfUsers = () => read().log;
 /** Returns the claims before the last sign-out, each with the polls in which it has voted here. */
 export const earlierUsers = () => read().earlier;
 
+/** Returns the claims of all names that the person has used in this browser. */
+export const ownClaims = () => read().present.map(it => it.claim);
+
 /** Records that the person has this claim, and has voted under it in this poll, if one is given. */
 export function recordUse(log, claim, poll) {
   if (!Number.isInteger(claim)) return;

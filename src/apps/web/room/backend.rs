@@ -31,7 +31,7 @@ pub(super) trait Backend: Send + Sync {
     fn session(&self, text: &str, id: ClientId) -> (&'static str, ClientId);
     /// Validates the text of a line, and encodes the command that appends it.
     fn say(&self, by: Actor, text: String) -> Result<Bytes, String>;
-    /// Returns up to `count` lines before a slot.
+    /// Returns up to `count` lines before a slot. Pages with only hidden lines are skipped.
     fn older(&self, slot: u64, count: u32) -> Read<'_>;
     /// Returns a page of lines from a slot on, and whether the log goes on after it. Only the last
     /// page can be empty.
@@ -54,8 +54,16 @@ impl Backend for RoomClient {
 
     fn older(&self, slot: u64, count: u32) -> Read<'_> {
         Box::pin(async move {
-            let page = self.before(Some(Slot(slot)), count, None).await.ok()?;
-            Some(Span { next: slot, ..Span::of_room(&page) })
+            let mut before = Slot(slot);
+            loop {
+                let page = self.before(Some(before), count, None).await.ok()?;
+                let span = Span { next: slot, ..Span::of_room(&page) };
+                let is_all_hidden = span.lines.is_empty() && !page.lines.is_empty();
+                if !is_all_hidden || span.first == 0 {
+                    return Some(span);
+                }
+                before = page.first;
+            }
         })
     }
 

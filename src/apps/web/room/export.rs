@@ -52,15 +52,13 @@ pub(super) struct Part {
 pub(super) async fn send(hub: &Hub, table: Table, from: Option<u64>, out: &Out) -> Option<()> {
     match table {
         Table::Log => return send_log(hub, from, out).await,
-        Table::Results => match hub.polls.results(from).await {
-            ToPage::Results { past, next, .. } => {
-                let rows: Vec<_> = past.iter().flat_map(result_rows).collect();
-                let csv = encode(from.is_none().then_some(RESULTS_HEADER), &rows);
-                let part = Part { table, from, next, pauses: true, rows: rows.len(), csv };
-                out.send(&ToPage::Exported(part)).await;
-            }
-            sorry => out.send(&sorry).await,
-        },
+        Table::Results => {
+            let (past, next) = hub.polls.results(from).await;
+            let rows: Vec<_> = past.iter().flat_map(result_rows).collect();
+            let csv = encode(from.is_none().then_some(RESULTS_HEADER), &rows);
+            let part = Part { table, from, next, pauses: true, rows: rows.len(), csv };
+            out.send(&ToPage::Exported(part)).await;
+        }
     }
     Some(())
 }

@@ -11,6 +11,8 @@
 //! The response has the cause and the remedy as text. Its status is 403 for a refused page, 503 for
 //! a full gateway, and 426 if a proxy must have dropped the upgrade.
 
+use std::collections::BTreeSet;
+
 use axum::extract::ws::Utf8Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -124,6 +126,9 @@ pub(super) struct Hello {
     pub(super) first: Option<u64>,
     /// The slot after the lines that the page shows. Absent if the page shows no lines.
     pub(super) next: Option<u64>,
+    /// The ids of the polls that the page shows in dialogs, which `polls` messages do not update.
+    #[serde(default)]
+    pub(super) polls: BTreeSet<u64>,
     /// The log id from the last `room` message. The page stores it with its session and actions.
     pub(super) log: Option<String>,
     /// The user's name; empty if none is chosen yet. Sending the name does not claim it: `you`
@@ -176,7 +181,8 @@ pub(super) enum ToPage {
     Hidden(Vec<u64>),
     /// Like `Hidden`, for all lines of each of these authors below a slot.
     Removed(Vec<(Author, u64)>),
-    /// These polls are hidden. Later messages leave them out.
+    /// These polls are hidden. Later messages leave them out. After `hello`, the hidden ones among
+    /// its `polls` are sent.
     HiddenPolls(Vec<u64>),
     /// The moderator's switches and the pinned notice.
     Settings(Settings),
@@ -316,6 +322,8 @@ pub(super) struct OpenPoll {
     pub(super) choices: Vec<String>,
     /// The name of the asker, if it is known.
     pub(super) asker: Option<String>,
+    /// The asker's claim, by which a page knows the polls that it has asked under another name.
+    pub(super) claim: Option<u64>,
     /// Whether a moderator has asked.
     pub(super) moderator: bool,
     /// Whether people who arrive later may vote. If so, `asked` is the number of people present.

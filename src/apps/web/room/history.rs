@@ -1,7 +1,8 @@
 //! Answers a page's history queries: older and newer lines, search, poll results, exports, and
 //! the QR code of an invitation.
 //!
-//! Each answer costs the nodes a bounded amount of work, and a tab runs one query at a time.
+//! Each read costs the nodes a bounded amount of work. A tab runs one query for poll results and
+//! one other query at a time.
 
 use std::time::Duration;
 
@@ -37,6 +38,12 @@ pub(super) enum HistoryQuery {
     Results(Option<u64>),
     Export(Table, Option<u64>),
     Qr(String),
+}
+
+impl HistoryQuery {
+    pub(super) fn is_for_polls(&self) -> bool {
+        matches!(self, HistoryQuery::Results(_) | HistoryQuery::Export(Table::Results, _))
+    }
 }
 
 /// All visible lines in the slots `first..next`.
@@ -134,7 +141,10 @@ async fn answer_one(hub: &Hub, query: HistoryQuery, out: &Out) -> Option<()> {
             let next = Some(found.first).filter(|first| *first > 0);
             ToPage::Found { text, before, lines: found.lines, next }
         }
-        HistoryQuery::Results(before) => hub.polls.results(before).await,
+        HistoryQuery::Results(before) => {
+            let (past, next) = hub.polls.results(before).await;
+            ToPage::Results { before, past, next }
+        }
         HistoryQuery::Export(table, from) => return export::send(hub, table, from, out).await,
         HistoryQuery::Qr(text) => {
             // A large code takes some milliseconds, during which other tabs must go on.

@@ -25,7 +25,9 @@ use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all::client::{self as room, RoomClient};
 use crate::services::all::messages::{Holder, NewPoll};
-use crate::services::all::{self, Actor, ClaimId, Command, Proof, Refusal, SecretHash};
+use crate::services::all::{
+    self, Actor, ClaimId, Command, Name, Proof, Query, Refusal, SecretHash,
+};
 use crate::services::poll::PollId;
 
 /// The rate limit per tab for name changes, and separately for new polls.
@@ -73,6 +75,15 @@ pub(super) fn actor(visitor: &Visitor, name: &str, is_moderator: bool) -> Actor 
         None => Proof::Secret(SecretHash(visitor.key.0)),
     };
     Actor { is_moderator, ..Actor::new(name, proof) }
+}
+
+/// Lets a browser act under the name of an author, which may be one of its earlier names. The nodes
+/// check that the browser's secret owns the name. A login has no secret, so it keeps its own name.
+fn as_author(by: Actor, author: Bytes) -> Actor {
+    match by.proof {
+        Proof::Secret(_) if !by.is_moderator => Actor { name: Name::new(author), ..by },
+        _ => by,
+    }
 }
 
 /// Checks the form of a visitor's name, unless it comes from a login.
@@ -347,8 +358,16 @@ impl<'a> UserActions<'a> {
                 self.person.send_modify(|person| _ = person.votes.insert(PollId(poll), first));
                 return if first == choice { Ok(()) } else { Err(HAS_VOTED.to_owned()) };
             }
-            Action::Hide(slot) => return room.hide(by, Slot(slot)).await.map_err(sentence),
+            Action::Hide(slot) => {
+                let line = room.line(Slot(slot)).await.map_err(sentence)?;
+                let line = line.ok_or_else(|| sentence(Refusal::NoSuchLine))?;
+                let by = as_author(by, line.sender);
+                let hide = Command::Hide { by, line: Slot(slot), claim: line.claim };
+                return room.send(&hide).await.map(drop).map_err(sentence);
+            }
             Action::Close(poll) => {
+                let found = room.polls(&Query::Poll(PollId(poll))).await.map_err(sentence)?.pop();
+                let by = if let Some(found) = found { as_author(by, found.asker) } else { by };
                 let close = Command::Close { by, poll: PollId(poll) };
                 return room.send(&close).await.map(drop).map_err(sentence);
             }

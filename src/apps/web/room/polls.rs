@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cached::Cached;
-use super::frames::{OpenPoll, PastPoll, ToPage, Unreachable};
+use super::frames::{OpenPoll, PastPoll, Unreachable};
 use super::nodes::now_ms;
 use super::people::Presence;
 use super::person::Person;
@@ -128,6 +128,7 @@ impl Polls {
                 question: shown(poll.question.as_bytes()),
                 choices: choices(poll),
                 asker: Some(shown(&poll.asker)),
+                claim: poll.asker_claim().map(|claim| claim.0.0),
                 moderator: poll.is_by_moderator(),
                 latecomers: true,
                 asked: snapshot.present.max(poll.voted),
@@ -219,8 +220,16 @@ impl Polls {
         }
         let joined = client.joined().await.ok()?;
         let open = self.of_room(&Query::OpenPolls).await?;
-        let newest = self.of_room(&Query::Polls { before: None }).await?;
+        let mut newest = self.of_room(&Query::Polls { before: None }).await?;
+        // The newest polls are those that opened last. An older one can have the latest result.
+        for id in &past.shown_of_room {
+            if open.iter().chain(&newest).all(|poll| poll.id != *id) {
+                newest.extend(self.of_room(&Query::Poll(*id)).await?);
+            }
+        }
         (seen.open_in_room, seen.past) = open_and_closed(open, &newest);
+        past.shown_of_room = seen.open_in_room.iter().map(|poll| poll.id).collect();
+        past.shown_of_room.extend(seen.past.iter().map(|poll| PollId(poll.id)));
         if !seen.open_in_room.is_empty() {
             seen.present = joined.len() as u64;
         }
@@ -233,13 +242,14 @@ impl Polls {
         room.0.within(QUERY_TIMEOUT, room.polls(query)).await?.ok()
     }
 
-    /// Returns a page of closed polls. The room's polls come before those of the poll service.
-    pub(super) async fn results(&self, before: Option<u64>) -> ToPage {
-        match self.page(before).await {
-            Some((past, next)) => ToPage::Results { before, past, next },
-            None => {
-                ToPage::Sorry("The poll service is not responding. Try again later.".to_owned())
+    /// Returns a page of closed polls and the cursor of the next page, and waits out an outage. The
+    /// room's polls come before those of the poll service.
+    pub(super) async fn results(&self, before: Option<u64>) -> (Vec<PastPoll>, Option<u64>) {
+        loop {
+            if let Some(page) = self.page(before).await {
+                return page;
             }
+            sleep(REFRESH_DELAY.1).await;
         }
     }
 
@@ -281,11 +291,14 @@ impl Polls {
     }
 }
 
-/// The closed polls of the poll service before the first open one.
+/// The findings of earlier refreshes.
 #[derive(Default)]
 struct Past {
+    /// The last closed polls of the poll service before the first open one, and their highest id.
     last: Vec<PastPoll>,
     up_to: PollId,
+    /// The room's open and closed polls in the last snapshot.
+    shown_of_room: Vec<PollId>,
 }
 
 /// Returns the room's open polls and its latest results, from the responses to two queries.

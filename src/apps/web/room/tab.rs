@@ -30,7 +30,8 @@ use crate::apps::web::site;
 use crate::client::{self, ErrorKind, Ticket};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
-use crate::services::all::Refusal;
+use crate::services::all::{Query, Refusal};
+use crate::services::poll::PollId;
 
 /// The rate limit for a tab's lines. Excess lines wait in the page.
 const LINES_MAX: (u32, Duration) = (20, Duration::from_secs(5));
@@ -113,6 +114,8 @@ impl AdmittedPage<'_> {
         let (to_voter, voter_requests) = mpsc::channel(OUT_MAX);
         let (tickets, answers) = mpsc::channel(OUT_MAX);
         let (queries, asked) = mpsc::channel(4);
+        // The poll service can be a cluster of its own, whose outage must not block the history.
+        let (poll_queries, asked_of_polls) = mpsc::channel(4);
         let browser = visitor.key.0;
         let awaits_restrictions = !visitor.earlier_users.is_empty();
         let person =
@@ -129,6 +132,7 @@ impl AdmittedPage<'_> {
             out: &out,
             tickets,
             queries,
+            poll_queries,
             requests,
         };
         let working = async {
@@ -142,6 +146,7 @@ impl AdmittedPage<'_> {
             tokio::select! {
                 () = self.send_lines(&lines) => {}
                 () = history::answer(hub, asked, &lines) => {}
+                () = history::answer(hub, asked_of_polls, &lines) => {}
                 () = actions.run((&hello.name, hello.elsewhere), requested) => {}
                 () = voting => {}
                 () = hub.presence.count_tab(person.subscribe()) => {}
@@ -206,6 +211,7 @@ impl AdmittedPage<'_> {
         tokio::select! {
             () = hub.lines.send(hello.next, hides, out) => {}
             Some(()) = self.send_earlier_hides(out) => {}
+            Some(()) = self.send_earlier_hidden_polls(out) => {}
         }
     }
 
@@ -231,6 +237,26 @@ impl AdmittedPage<'_> {
             drop(permit);
             from = slots.last()?.0 + 1;
             out.send(&ToPage::Hidden(slots.iter().map(|slot| slot.0).collect())).await;
+        }
+    }
+
+    /// Like [`Self::send_earlier_hides`], for the polls that the page shows.
+    async fn send_earlier_hidden_polls(self, out: &Out) -> Option<()> {
+        let room = self.hub.room.as_ref()?;
+        let mut unchecked = self.hello.polls.clone();
+        unchecked.retain(|id| self.hub.polls.in_service(*id).is_none());
+        self.hub.lines.end().await;
+        loop {
+            // The nodes list only the visible polls, so the hidden ones are the gaps in a page.
+            let query = Query::Polls { before: Some(PollId(unchecked.last()? + 1)) };
+            let permit = self.hub.reads.acquire().await;
+            let Ok(visible) = room.polls(&query).await else { return Some(()) };
+            drop(permit);
+            let mut hidden = unchecked.split_off(&visible.last().map_or(0, |poll| poll.id.0));
+            hidden.retain(|id| visible.iter().all(|poll| poll.id.0 != *id));
+            if !hidden.is_empty() {
+                out.send(&ToPage::HiddenPolls(hidden.into_iter().collect())).await;
+            }
         }
     }
 
@@ -313,6 +339,7 @@ struct Reader<'a> {
     out: &'a Out,
     tickets: mpsc::Sender<Submitted>,
     queries: mpsc::Sender<HistoryQuery>,
+    poll_queries: mpsc::Sender<HistoryQuery>,
     requests: mpsc::Sender<Request>,
 }
 
@@ -375,7 +402,8 @@ impl Reader<'_> {
     }
 
     async fn ask(&self, query: HistoryQuery) -> Result<(), End> {
-        if self.queries.try_send(query).is_err() {
+        let queue = if query.is_for_polls() { &self.poll_queries } else { &self.queries };
+        if queue.try_send(query).is_err() {
             let why = "Previous requests for chat history are still in progress. Try again in a \
                        moment.";
             self.out.send(&ToPage::Sorry(why.to_owned())).await;

@@ -146,6 +146,7 @@ fn export(browser: &Browser) -> Result<(), Failed> {
     let saving = json!({ "behavior": "allow", "downloadPath": folder.path() });
     browser.command("Browser.setDownloadBehavior", &saving)?;
     browser.click("#export")?;
+    browser.sees("#exporting", "inside a message")?;
     browser.click("#export-log")?;
     browser.sees("#exported", "Exported 7 rows to ")?;
     browser.sees("#exported", "-log.csv.")?;

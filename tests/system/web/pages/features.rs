@@ -178,10 +178,11 @@ fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
         ann.front()?.click("#manage")?;
         browser.fill("#name-filter", "langdell")?;
         browser.sees("#name-count", "0 of 1 name")?;
-        let button = format!("#{}", action.to_lowercase());
-        for control in ["#all-names", &button, &button] {
-            browser.click(control)?;
+        browser.click("#all-names")?;
+        if action == "Free" {
+            browser.click("#unblock")?;
         }
+        browser.confirm(&format!("#{}", action.to_lowercase()))?;
         browser.sees("#manage-status", if action == "Free" { "Freed" } else { "Blocked" })?;
         browser.click("#managing .cancel")
     };

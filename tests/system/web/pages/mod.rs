@@ -28,6 +28,7 @@ mod load;
 mod moderation;
 mod outages;
 mod person;
+mod polls;
 mod projector;
 mod proxies;
 mod room;
@@ -82,6 +83,13 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::a_link_signs_nobody_in", NEEDS, sign_in::link),
         test_if("web::pages::a_mistyped_sign_in_key_is_reported", NEEDS, sign_in::mistyped),
         test_if("web::pages::the_log_stays_visible_in_an_outage", NEEDS, outages::old_lines),
+        test_if("web::pages::a_poll_hidden_offline_disappears", NEEDS, polls::hidden_offline),
+        test_if("web::pages::freeing_names_keeps_blocks", NEEDS, moderation::kept_block),
+        test_if("web::pages::a_double_click_does_not_confirm", NEEDS, polls::double_click),
+        test_if("web::pages::a_reload_skips_a_hidden_flood", NEEDS, moderation::hidden_flood),
+        test_if("web::pages::poll_results_outlast_an_outage", NEEDS, polls::results_in_outage),
+        test_if("web::pages::moderation_outlasts_a_reconnect", NEEDS, moderation::long_list),
+        test_if("web::pages::a_renamed_author_closes_an_old_poll", NEEDS, polls::old_poll),
     ]
 }
 

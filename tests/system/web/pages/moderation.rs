@@ -5,6 +5,7 @@ use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::person::Person;
+use super::room::Room;
 use super::{check_layout, running_all};
 use crate::support::Run;
 use crate::support::browser::Browser;
@@ -63,8 +64,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     browser.click("#name-rows li:nth-last-child(3) button")?;
     browser.click("#hide-all")?;
     check_layout(&browser)?;
-    browser.click("#free")?;
-    browser.click("#free")?;
+    browser.confirm("#free")?;
     browser.sees("#name-count", "0 of 2 names")?;
 
     let ben = open("ben")?;
@@ -122,8 +122,7 @@ fn settings(teacher: &Person, ben: &Person) -> Result<(), Failed> {
     browser.sees("#past", "Moderator Ms Rivera")?;
     browser.sees("#pinned", "Room 12")?;
     browser.sees_no("#ask")?;
-    teacher.front()?.click("#past .hide-poll")?;
-    browser.click("#past .hide-poll")?;
+    teacher.front()?.confirm("#past .hide-poll")?;
     ben.front()?.sees_no("#past article")
 }
 
@@ -144,4 +143,70 @@ fn one_author(teacher: &Person, ben: &Person) -> Result<(), Failed> {
     browser.submit("#name", "somebody else")?;
     browser.sees("#name-error", "blocked")?;
     browser.forgets("rude")
+}
+
+/// Fails if freeing a range of names lifts a block or leaves the blocked user's messages, or if the
+/// moderator cannot lift the block on purpose.
+pub(super) async fn kept_block() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let browser = &room.browser;
+    let (mut spammer, _other) = (room.visitor("spammer").await?, room.visitor("troll").await?);
+    spammer.say("spammer", "rude").await?;
+    browser.slot_of("rude")?;
+    browser.click("#manage")?;
+    browser.sees("#name-count", "0 of 3 names")?;
+    let block = json!({ "block_names": { "names": ["spammer"], "hide": false } });
+    room.assistant().await?.act(block).await?;
+    browser.sees("#name-rows", "blocked")?;
+
+    browser.click("#name-rows li:nth-child(2) button")?;
+    browser.click("#hide-all")?;
+    browser.confirm("#free")?;
+    browser.sees("#name-count", "0 of 2 names")?;
+    browser.sees("#name-rows", "spammerblocked")?;
+    browser.forgets("rude")?;
+
+    browser.click("#all-names")?;
+    browser.click("#unblock")?;
+    check_layout(browser)?;
+    browser.confirm("#free")?;
+    browser.sees("#name-count", "0 of 1 name")
+}
+
+/// Fails if a new page, or an open one, needs a click to get past a flood of hidden messages.
+pub(super) async fn hidden_flood() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let browser = &room.browser;
+    browser.say("The exam is on Monday.")?;
+    let flood = format!("{}the last\n", "rude\n".repeat(1500));
+    room.cluster.command("chat --name=spammer").run_with(flood)?.success()?;
+    let slot = browser.slot_of("the last")?;
+    assert_eq!(room.assistant().await?.act(json!({ "hide_author": slot })).await?, json!(null));
+    browser.forgets("rude")?;
+    browser.reload()?;
+    browser.slot_of("The exam is on Monday.").map(drop)
+}
+
+/// Fails if a reconnect closes the dialog or discards its input, or if a list that is sent in parts
+/// is reported by its last part.
+pub(super) async fn long_list() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let browser = &room.browser;
+    // Each name has over 100 bytes, so that 120 of them need two messages.
+    for number in 0..120 {
+        room.visitor(&format!("{}{number}", "🙂".repeat(28))).await?;
+    }
+    browser.click("#manage")?;
+    browser.sees("#name-count", "0 of 121 names")?;
+    browser.click("#all-names")?;
+    browser.fill("#notice", "Room 12")?;
+    browser.disconnect()?;
+    let _late = room.visitor("late").await?;
+    browser.reconnect()?;
+    browser.sees("#name-count", "120 of 122 names")?;
+    assert_eq!(browser.run("return notice.value")?, json!("Room 12"));
+
+    browser.confirm("#free")?;
+    browser.sees("#name-count", "0 of 2 names")?;
+    browser.sees("#manage-status", "Freed 120 names.")
 }

@@ -1,5 +1,8 @@
 //! A user's actions on the room's page, in a real browser.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
@@ -126,10 +129,38 @@ impl Browser {
         self.submit("#question", question)
     }
 
-    /// Closes the only open poll. The button asks once.
+    /// Clicks a button that asks once, and confirms slowly enough not to double-click.
+    pub(super) fn confirm(&self, button: &str) -> Result<(), Failed> {
+        self.click(button)?;
+        sleep(Duration::from_millis(600));
+        self.click(button)
+    }
+
+    /// Closes the first open poll.
     pub(super) fn close_poll(&self) -> Result<(), Failed> {
-        self.click(".poll .close")?;
-        self.click(".poll .close")
+        self.confirm(".poll .close")
+    }
+
+    /// Breaks the tab's connection, and keeps it broken until [`Browser::reconnect`].
+    pub(super) fn disconnect(&self) -> Result<(), Failed> {
+        // The page reveals its socket when it sends a request.
+        self.run(
+            "const { send } = WebSocket.prototype;
+             WebSocket.prototype.send = function () {
+                 WebSocket.prototype.send = send;
+                 window.Socket = WebSocket;
+                 window.WebSocket = { OPEN: Socket.OPEN };
+                 this.close();
+             };
+             query.value = 'anything';
+             document.getElementById('searching-form').requestSubmit()",
+        )?;
+        self.sees("#since", "No connection since")
+    }
+
+    pub(super) fn reconnect(&self) -> Result<(), Failed> {
+        self.run("window.WebSocket = Socket; dispatchEvent(new Event('online'))")?;
+        self.sees_no("#silence")
     }
 
     pub(super) fn hide(&self, slot: u64) -> Result<(), Failed> {

@@ -61,8 +61,7 @@ pub(super) async fn poll() -> Result<(), Failed> {
     sees_one_card(&browser, "A break?")?;
 
     teacher.front()?.sees("#projected-votes", "2 votes")?;
-    browser.click("#projecting .close")?;
-    browser.click("#projecting .close")?;
+    browser.confirm("#projecting .close")?;
     browser.sees("#projected-choices", "O(n)50%1o(n)50%1")?;
     browser.sees_whole(PARTS)?;
     browser.check_accessibility()?;
@@ -71,8 +70,10 @@ pub(super) async fn poll() -> Result<(), Failed> {
     sees_one_card(&browser, "How long")?;
 
     // The dialog covers the button, as if another moderator pressed it.
-    let hide = "document.querySelector('#past .hide-poll').click();";
-    teacher.front()?.run(&hide.repeat(2))?;
+    let hide = "const hide = document.querySelector('#past .hide-poll');
+        hide.click();
+        setTimeout(() => hide.click(), 600)";
+    teacher.front()?.run(hide)?;
     browser.forgets("How long")
 }
 

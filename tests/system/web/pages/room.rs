@@ -1,12 +1,15 @@
 //! A one-node cluster with a gateway and a browser, for tests of a single behavior.
 
 use libtest_mimic::Failed;
+use serde_json::json;
 
 use super::person::Person;
 use super::running_all;
 use crate::support::TestCluster;
 use crate::support::browser::Browser;
-use crate::web::gateway::tab::Web;
+use crate::web::gateway::tab::{Tab, Web};
+
+const SECRET: &str = "chalk-and-talk";
 
 pub(super) struct Room {
     pub(super) browser: Browser,
@@ -20,6 +23,29 @@ impl Room {
         let cluster = running_all(1).await?;
         let gateway = Web::of(&[&cluster], &format!("--host=a.example,b.example {flags}"))?;
         Ok(Room { browser: Browser::start()?, gateway, cluster })
+    }
+
+    /// Starts a room, and opens the moderator's tab in browser `a`.
+    pub(super) async fn moderated() -> Result<Room, Failed> {
+        let room = Room::start(&format!("--moderator-secret={SECRET}")).await?;
+        room.join("a", "Ms Lee")?;
+        room.browser.moderate(SECRET)?;
+        Ok(room)
+    }
+
+    /// Connects a user without a browser.
+    pub(super) async fn visitor(&self, name: &str) -> Result<Tab, Failed> {
+        let mut tab = self.gateway.tab(json!({})).await?;
+        tab.claim(name).await?;
+        Ok(tab)
+    }
+
+    /// Connects a second moderator without a browser.
+    pub(super) async fn assistant(&self) -> Result<Tab, Failed> {
+        let mut tab = self.gateway.tab(json!({})).await?;
+        tab.send(json!({ "moderate": SECRET })).await?;
+        tab.when("you", |you| you["moderator"] == true).await?;
+        Ok(tab)
     }
 
     /// Returns the address for the host `a` or `b`, which stand for two browsers.

@@ -35,9 +35,9 @@ fn free(teacher: &Person, name: &str) -> Result<(), Failed> {
     browser.click("#manage")?;
     browser.fill("#name-filter", name)?;
     browser.sees("#name-count", "0 of 1 name")?;
-    for control in ["#all-names", "#free", "#free"] {
-        browser.click(control)?;
-    }
+    browser.click("#all-names")?;
+    browser.run("unblock.checkVisibility() && unblock.click()")?;
+    browser.confirm("#free")?;
     browser.sees("#manage-status", "Freed")?;
     browser.click("#managing .cancel")
 }
