@@ -16,7 +16,10 @@ use crate::sim::{self, Observation, Scenario};
 /// Fails if a moment cannot be serialized, which does not happen.
 pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
     let scenario = Scenario::draw(seed, nodes);
-    let title = format!("Seed {seed}, {} nodes", scenario.members);
+    let mut title = format!("Seed {seed}, {} nodes", scenario.members);
+    if scenario.machines() > scenario.members {
+        title += &format!(" and {} that may join", scenario.machines() - scenario.members);
+    }
     let mut lines = format!("{}\n", json!({ "chapter": "Simulator run" }));
     lines += &format!("{}\n", json!({ "scene": format!("seed-{seed}"), "title": title }));
     for moment in moments(seed, &scenario) {

@@ -252,6 +252,8 @@ fn plays_a_run() -> Result<(), Failed> {
     let page = replay("--seed 12 --nodes 4")?.success()?;
     assert!(page.len() <= RUN_BYTES_MAX, "{} bytes", page.len());
     assert!(page.contains("Seed 12, 4 nodes") && page.contains("is decided"), "{page}");
+    // The page has a row for each machine that may join.
+    replay("--seed 12")?.prints(0, "Seed 12, 3 nodes and 2 that may join")?;
     for flags in ["--seed twelve", "--seed 12 --nodes 10", "--nodes 3"] {
         assert_eq!(replay(flags)?.fails(exit::USAGE, "")?.out, "", "{flags}");
     }
