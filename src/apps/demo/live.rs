@@ -1,8 +1,11 @@
 //! The live demo: a web page shows the disks and messages of five nodes, and injects faults.
 //!
 //! `links` decides which messages are dropped. `summary` describes the cluster in a sentence.
+//! `check` audits the disks, and `pre_votes` folds the repetitions of a pre-vote.
 
+mod check;
 mod links;
+mod pre_votes;
 mod summary;
 
 use std::collections::BTreeSet;
@@ -18,18 +21,20 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::trace_reader::TraceReader;
-use super::{Error, Options, harness, proof};
+use super::{Error, Options, harness};
 use crate::apps::master::termination_signal;
 use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::replay::trace_file::Event;
+use crate::apps::replay::unsent;
 use crate::apps::web::button_key::ButtonKey;
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, EventKind, Feed, KeyEvent, NodeState, Press, State};
 use crate::apps::web::site;
 use crate::net::http;
 use crate::node::trace::annotation::{Annotation, Fault};
-use crate::node::trace::{Line, Written};
+use crate::node::trace::{Line, Sent, Written};
 use crate::paxos::{NodeId, Slot};
+use crate::storage::wal::Store;
 use crate::text::shell;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
@@ -38,6 +43,7 @@ use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::{self, LocalCluster};
 use crate::wire::client::Order;
 use links::Links;
+use pre_votes::PreVotes;
 
 const LOG_TARGET: &str = "indelible::demo::live";
 
@@ -74,8 +80,15 @@ struct Live<'o> {
     /// The nodes whose disks were wiped, and that do not vote again yet.
     wiped: BTreeSet<NodeId>,
     links: Links,
-    /// The leader that was ordered to kill itself at its next proposal.
-    bomb_target: Option<NodeId>,
+    pre_votes: PreVotes,
+    /// The leader that was ordered to kill itself at its next proposal, and the messages that it
+    /// has not sent because of that.
+    bomb: Option<(NodeId, Vec<Sent>)>,
+    /// While the write of "Step through one write" is pending: the number of acknowledgements that
+    /// includes it.
+    awaited: Option<usize>,
+    /// Whether the last button has done nothing because there was no leader.
+    has_missed_leader: bool,
     rate: u32,
     /// The time of the last refresh, and the end of the decided slots at that time.
     last_refresh: (Instant, Slot),
@@ -192,7 +205,10 @@ impl<'o> Live<'o> {
             crashed: BTreeSet::new(),
             wiped: BTreeSet::new(),
             links: Links::default(),
-            bomb_target: None,
+            pre_votes: PreVotes::default(),
+            bomb: None,
+            awaited: None,
+            has_missed_leader: false,
             rate,
             last_refresh: (Instant::now(), Slot(0)),
         };
@@ -201,17 +217,11 @@ impl<'o> Live<'o> {
     }
 
     fn start_all(&mut self) -> Result<(), Error> {
-        harness::replicas(&self.cluster)
-            .into_iter()
-            .try_for_each(|node| self.start(node, LocalCluster::start))
+        harness::replicas(&self.cluster).into_iter().try_for_each(|node| self.start(node))
     }
 
     /// Starts a node that is down, with a new trace.
-    fn start(
-        &mut self,
-        node: NodeId,
-        start: impl FnOnce(&mut LocalCluster, NodeId) -> Result<(), local::Error>,
-    ) -> Result<(), Error> {
+    fn start(&mut self, node: NodeId) -> Result<(), Error> {
         if self.up.contains(&node) {
             return Ok(());
         }
@@ -226,7 +236,12 @@ impl<'o> Live<'o> {
             // A node's initial trace path is a placeholder, so the file may not exist.
             let _ = fs::remove_file(old.path());
         }
-        start(&mut self.cluster, node)?;
+        // A wiped node has no store until a majority has answered it, and may be killed before.
+        if Store::exists(&self.cluster.store(node)) {
+            self.cluster.start(node)?;
+        } else {
+            self.cluster.replace(node)?;
+        }
         self.up.insert(node);
         self.links.on_start(node);
         Ok(())
@@ -236,13 +251,17 @@ impl<'o> Live<'o> {
     async fn on_press(&mut self, press: Press) -> Result<(), Error> {
         let node = |id: u16| Some(NodeId(id)).filter(|_| id < NODES);
         let all = harness::replicas(&self.cluster);
+        self.has_missed_leader = false;
         match press {
-            Press::Kill(id) => self.kill(&Vec::from_iter(node(id)), "You killed"),
-            Press::KillLeader => self.kill(&Vec::from_iter(self.recorder.leader()), "You killed"),
-            Press::KillAll => self.kill(&all, "You killed"),
+            Press::Kill(id) => self.kill(&Vec::from_iter(node(id))),
+            Press::KillLeader => match self.recorder.leader() {
+                Some(leader) => self.kill(&[leader]),
+                None => self.has_missed_leader = true,
+            },
+            Press::KillAll => self.kill(&all),
             Press::Start(id) => {
                 if let Some(node) = node(id) {
-                    self.start(node, LocalCluster::start)?;
+                    self.start(node)?;
                 }
             }
             Press::StartAll => self.start_all()?,
@@ -252,21 +271,13 @@ impl<'o> Live<'o> {
             Press::Connect(id) => self.cut(node(id), false),
             Press::Wipe(id) => {
                 if let Some(node) = node(id) {
-                    if self.up.contains(&node) {
-                        self.kill(&[node], "You wiped the disk of");
-                    } else {
-                        self.announce(
-                            EventKind::Fault,
-                            format!("You wiped the disk of node {id}."),
-                        );
-                    }
-                    self.cluster.wipe(node)?;
-                    self.wiped.insert(node);
-                    self.start(node, LocalCluster::replace)?;
+                    self.wipe(node)?;
                 }
             }
             Press::KillInMidWrite => {
-                self.bomb_target = self.order_leader(Order::Bomb(1)).await;
+                if let Some(leader) = self.order_leader(Order::Bomb(1)).await {
+                    self.bomb = Some((leader, Vec::new()));
+                }
             }
             Press::Skip => {
                 if let Some(leader) = self.order_leader(Order::Skip(1)).await {
@@ -285,7 +296,7 @@ impl<'o> Live<'o> {
             Press::Rate(rate) => self.set_rate(rate.min(1000)),
             Press::SendOne => self.send_one(),
             Press::Check => {
-                self.kill(&all, "You killed");
+                self.kill(&all);
                 self.check();
                 self.start_all()?;
             }
@@ -295,19 +306,32 @@ impl<'o> Live<'o> {
     }
 
     /// Kills the nodes simultaneously, and records their remaining trace events before the kill.
-    fn kill(&mut self, nodes: &[NodeId], what: &str) {
+    fn kill(&mut self, nodes: &[NodeId]) {
         let nodes: Vec<NodeId> = nodes.iter().copied().filter(|it| self.up.contains(it)).collect();
         if nodes.is_empty() {
             return;
         }
         self.cluster.kill_all(&nodes);
         self.read_traces(now_us());
-        self.recorder.kill(now_us(), &nodes, what);
-        self.add_key_event(EventKind::Fault, format!("{what} {}.", harness::names(&nodes)));
+        self.recorder.kill(now_us(), &nodes, "You killed");
+        self.add_key_event(EventKind::Fault, format!("You killed {}.", harness::names(&nodes)));
         nodes.iter().for_each(|node| self.mark_down(*node));
     }
 
+    /// Kills a node if it runs, removes its store, and starts it again.
+    fn wipe(&mut self, node: NodeId) -> Result<(), Error> {
+        self.cluster.wipe(node)?;
+        self.read_traces(now_us());
+        let sentence = format!("You wiped the disk of node {}.", node.0);
+        self.recorder.wipe(now_us(), node, sentence.clone());
+        self.add_key_event(EventKind::Fault, sentence);
+        self.mark_down(node);
+        self.wiped.insert(node);
+        self.start(node)
+    }
+
     fn mark_down(&mut self, node: NodeId) {
+        self.bomb.take_if(|(target, _)| *target == node);
         self.up.remove(&node);
         self.crashed.insert(node);
         self.paused.remove(&node);
@@ -347,6 +371,7 @@ impl<'o> Live<'o> {
         // The page switches to slow motion when it receives this exact caption.
         self.caption("You sent one message.".to_owned());
         self.storm.send_one();
+        self.awaited = Some(self.storm.acknowledged() + self.storm.unacknowledged() as usize + 1);
     }
 
     fn set_rate(&mut self, rate: u32) {
@@ -356,27 +381,23 @@ impl<'o> Live<'o> {
 
     /// Orders a fault at the leader's next proposal. Keeps the load on, so that a proposal follows.
     async fn order_leader(&mut self, order: Order) -> Option<NodeId> {
-        let leader = self.recorder.leader().filter(|leader| !self.paused.contains(leader))?;
-        self.set_rate(self.rate.max(1));
-        self.cluster.order(leader, order).await.ok().map(|()| leader)
+        let can_propose = |it: &NodeId| !self.paused.contains(it) && !self.links.are_cut(*it);
+        if let Some(leader) = self.recorder.leader().filter(can_propose)
+            && self.cluster.order(leader, order).await.is_ok()
+        {
+            self.set_rate(self.rate.max(1));
+            return Some(leader);
+        }
+        self.has_missed_leader = true;
+        None
     }
 
     /// Audits the stores of the killed nodes, and shows the result on the page.
     fn check(&mut self) {
         self.show_state();
         let acknowledged = self.storm.acknowledgements();
-        let (program, cluster) = (&self.options.program, &self.cluster);
-        let checked = proof::prove(program, cluster, &acknowledged)
-            .and_then(|audited| Ok((audited, proof::Found::count(program, cluster)?)));
-        match checked {
-            Ok((audited, found)) => {
-                let text = format!(
-                    "{} (The LINES column below counts only those already marked as decided.)",
-                    found.summary()
-                );
-                let details = format!("$ indelible {}\n{}", audited.command, audited.said);
-                self.feed.prove(&text, &details);
-            }
+        match check::run(&self.options.program, &self.cluster, &acknowledged) {
+            Ok((headline, details)) => self.feed.prove(&headline, &details),
             Err(Error::Refuted(why)) => self.feed.prove("The check failed.", &why),
             Err(error) => self.feed.prove("The check failed.", &error.to_string()),
         }
@@ -394,7 +415,8 @@ impl<'o> Live<'o> {
     }
 
     /// Lists a key event that leads to the newest step.
-    fn add_key_event(&self, kind: EventKind, text: String) {
+    fn add_key_event(&mut self, kind: EventKind, text: String) {
+        self.pre_votes = PreVotes::default();
         self.feed.add_key_event(KeyEvent { t: self.recorder.last_step(), kind, text });
     }
 
@@ -433,6 +455,16 @@ impl<'o> Live<'o> {
         for (us, node, event) in events {
             let was_leader = self.recorder.leader() == Some(node);
             match event {
+                Event::Line(line, _) if self.pre_votes.is_repetition(node, &line) => {
+                    if let Some(sentence) = self.pre_votes.take_sentence() {
+                        self.recorder.add_sentence(us, sentence);
+                    }
+                }
+                Event::Line(Line::Lost(sent), _) if self.is_stopped_by_bomb(node, &sent) => {
+                    if let Some((_, stopped)) = &mut self.bomb {
+                        stopped.push(sent);
+                    }
+                }
                 Event::Line(line, details) => {
                     self.recorder.record_detailed(us, node, &line, details.as_ref());
                     self.record_recovery(node, &line);
@@ -443,12 +475,20 @@ impl<'o> Live<'o> {
                 Event::Annotation(it) => self.recorder.record_annotation(us, node, &it),
             }
             if !was_leader && self.recorder.leader() == Some(node) {
+                self.has_missed_leader = false;
                 self.add_key_event(
                     EventKind::Election,
                     format!("Node {} was elected leader.", node.0),
                 );
             }
         }
+    }
+
+    /// Whether a message that the trace calls lost has never left the node, because of its death.
+    fn is_stopped_by_bomb(&self, node: NodeId, sent: &Sent) -> bool {
+        self.bomb.as_ref().is_some_and(|(target, _)| *target == node)
+            && matches!(&*sent.kind, "Prepare" | "Accept")
+            && !self.links.are_cut(node)
     }
 
     /// Sends the events since the last refresh to the page.
@@ -461,12 +501,10 @@ impl<'o> Live<'o> {
                 let log = self.cluster.log(node);
                 let last = log.lines().last().unwrap_or_default();
                 let last = last.trim_start_matches("indelible: ");
-                let sentence = match (status.code(), self.bomb_target.take_if(|it| *it == node)) {
-                    (None, Some(_)) => format!(
-                        "Node {} was killed mid-write. It had sent its proposal, but may not have \
-                         written it to its own disk.",
-                        node.0
-                    ),
+                let sentence = match (status.code(), self.bomb.take_if(|(it, _)| *it == node)) {
+                    (None, Some((_, stopped))) => {
+                        format!("Node {} is killed mid-write.{}", node.0, unsent(&stopped))
+                    }
                     (Some(code), _) => format!("Node {} exited with status {code}: {last}", node.0),
                     (None, None) => format!("Node {} was killed by a signal.", node.0),
                 };
@@ -474,6 +512,10 @@ impl<'o> Live<'o> {
                 self.add_key_event(EventKind::Fault, sentence);
                 self.mark_down(node);
             }
+        }
+        if self.awaited.take_if(|count| self.storm.acknowledged() >= *count).is_some() {
+            // The page leaves slow motion when it reaches this exact caption.
+            self.caption("Your message is decided and acknowledged.".to_owned());
         }
         self.links.send_settings(&mut self.cluster, &self.up, &self.paused).await;
         let mut moments = self.recorder.take(until_us);
@@ -499,7 +541,12 @@ impl<'o> Live<'o> {
             is_cut: self.links.are_cut(node),
         };
         let nodes: Vec<NodeState> = (0..NODES).map(NodeId).map(state).collect();
-        let (summary, is_bad) = summary::of(&nodes, &self.wiped, self.recorder.leader());
+        let (mut summary, is_bad) = summary::of(&nodes, &self.wiped, self.recorder.leader());
+        if self.has_missed_leader {
+            summary.insert_str(0, "That button needs a leader, so it had no effect. ");
+        } else if is_bad && self.awaited.is_some() {
+            summary.insert_str(0, "Your message is waiting for a majority. ");
+        }
         let (rate, is_lossy) = (self.rate, self.links.is_lossy());
         self.feed.set(State { nodes, rate, is_lossy, news: summary, is_bad });
     }

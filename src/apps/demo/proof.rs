@@ -9,16 +9,13 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-use serde::Deserialize;
-
 use super::executed::describe;
 use super::{Error, harness, program};
-use crate::apps::master::counted;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
 
 /// The file in the run's folder that lists the acknowledged messages for the audit.
-const ACKNOWLEDGED: &str = "acknowledged.log";
+pub(super) const ACKNOWLEDGED: &str = "acknowledged.log";
 
 /// An audit command and its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +49,21 @@ pub fn prove(
     acknowledged: &[Acknowledgement],
 ) -> Result<Audited, Error> {
     let audited = audit_acknowledged(program, cluster, acknowledged)?;
-    for store in &stores(cluster) {
+    check_duplicates(program, cluster, &stores(cluster))?;
+    Ok(audited)
+}
+
+/// Checks that none of these stores has a generated message twice.
+pub(super) fn check_duplicates(
+    program: &Path,
+    cluster: &LocalCluster,
+    stores: &[String],
+) -> Result<(), Error> {
+    for store in stores {
         let entries = program::run(program, cluster.folder(), ["inspect", store, "--entries"])?;
         check_unique(&entries.success("inspect")?).map_err(Error::Refuted)?;
     }
-    Ok(audited)
+    Ok(())
 }
 
 /// Like [`prove`], without the search for duplicates.
@@ -65,38 +72,18 @@ pub(super) fn audit_acknowledged(
     cluster: &LocalCluster,
     acknowledged: &[Acknowledgement],
 ) -> Result<Audited, Error> {
-    check_order(acknowledged).map_err(Error::Refuted)?;
-    let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
-    fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?;
+    write_acknowledged(cluster, acknowledged)?;
     audit(program, cluster, &["--acks", ACKNOWLEDGED])
 }
 
-/// The audit's counts of the acknowledged messages.
-#[derive(Debug, Deserialize)]
-pub(super) struct Found {
-    /// The messages that are on a majority of the disks.
-    acknowledged: u64,
-    acknowledged_unchecked: u64,
-}
-
-impl Found {
-    /// Counts the messages in the list that [`prove`] has written.
-    pub(super) fn count(program: &Path, cluster: &LocalCluster) -> Result<Found, Error> {
-        let audited = audit(program, cluster, &["--acks", ACKNOWLEDGED, "--json"])?;
-        Ok(serde_json::from_str(&audited.said).map_err(std::io::Error::other)?)
-    }
-
-    /// Returns the result as a sentence that claims only what the audit has seen.
-    pub(super) fn summary(&self) -> String {
-        let found = counted(self.acknowledged, "acknowledged message");
-        match self.acknowledged_unchecked {
-            0 => format!("Nothing was lost: found {found} on a majority of the disks."),
-            unchecked => format!(
-                "Found {found} on a majority of the disks. Another {unchecked} could not be \
-                 checked; the audit below gives the reason."
-            ),
-        }
-    }
+/// Checks the order of the acknowledged messages, and lists them in [`ACKNOWLEDGED`].
+pub(super) fn write_acknowledged(
+    cluster: &LocalCluster,
+    acknowledged: &[Acknowledgement],
+) -> Result<(), Error> {
+    check_order(acknowledged).map_err(Error::Refuted)?;
+    let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
+    Ok(fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?)
 }
 
 /// Runs `indelible audit` with these further flags on all stores of a stopped cluster.
@@ -170,16 +157,6 @@ mod tests {
 
     fn acknowledged(client: usize, number: u64, slot: u64) -> Acknowledgement {
         Acknowledgement { client, number, slot }
-    }
-
-    /// Fails if unchecked messages are reported as found, or as not lost.
-    #[test]
-    fn summary_claims_a_majority_only_for_found_messages() {
-        let summary =
-            |unchecked| Found { acknowledged: 2, acknowledged_unchecked: unchecked }.summary();
-        let found = "2 acknowledged messages on a majority of the disks.";
-        assert_eq!(summary(0), format!("Nothing was lost: found {found}"));
-        assert!(summary(5).starts_with(&format!("Found {found} Another 5 could not be checked")));
     }
 
     #[test]

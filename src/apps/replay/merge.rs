@@ -277,7 +277,7 @@ fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
 }
 
 /// Returns a sentence for the Prepares or Accepts that a time bomb has stopped, if there are any.
-fn unsent(messages: &[Sent]) -> String {
+pub(crate) fn unsent(messages: &[Sent]) -> String {
     let Some(first) = messages.iter().find(|it| matches!(&*it.kind, "Prepare" | "Accept")) else {
         return String::new();
     };

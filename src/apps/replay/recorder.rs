@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use super::actions::{Action, MessageSummary, is_routine};
 use super::links::{Links, SentMessage};
-use super::moment::{Moment, Sent, State, What};
+use super::moment::{Contents, Moment, Sent, State, What};
 use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
 use super::traced_disk::{TracedDisk, is_narrated};
@@ -163,6 +163,21 @@ impl Recorder {
             (known.role, known.is_paused, known.turn) = (DOWN, false, None);
         }
         self.steps.add_sentence(sentence);
+    }
+
+    /// Records that a node's disk is erased, which ends its process if it runs.
+    pub(crate) fn wipe(&mut self, us: u64, node: NodeId, sentence: String) {
+        if self.node(node).role == DOWN {
+            self.add_sentence(us, sentence);
+        } else {
+            self.end(us, &[node], sentence);
+        }
+        let known = self.node(node);
+        (known.disk, known.decided, known.is_paused) = (TracedDisk::default(), Slot(0), false);
+        // Only a start replaces a disk on the page.
+        let t = self.steps.last();
+        self.push(t, node, What::Started(Contents::default()));
+        self.push(t, node, What::Killed {});
     }
 
     /// Records that a node is paused or resumed.

@@ -184,14 +184,17 @@ impl Feed {
 
     /// Returns the recorded run as a self-contained HTML page.
     fn page(&self) -> String {
-        let lines = self.shown().recording.lines();
-        super::page(TITLE, &format!("{}{lines}", head()))
+        let run = {
+            let shown = self.shown();
+            head(&shown.key_events) + &shown.recording.lines()
+        };
+        super::page(TITLE, &run)
     }
 }
 
-fn head() -> String {
-    let (chapter, scene) =
-        (json!({ "chapter": "Live" }), json!({ "scene": "live", "title": TITLE }));
+fn head(key_events: &VecDeque<KeyEvent>) -> String {
+    let chapter = json!({ "chapter": "Live" });
+    let scene = json!({ "scene": "live", "title": TITLE, "key_events": key_events });
     format!("{chapter}\n{scene}\n")
 }
 
@@ -202,7 +205,7 @@ pub fn routes(feed: Arc<Feed>) -> Router {
         r#"<script type="module">{script}</script>"#,
         r#"<script type="module" src="live.js"></script>"#,
     );
-    let run = head() + &json!({ "t": 0, "frame": [] }).to_string();
+    let run = head(&VecDeque::new()) + &json!({ "t": 0, "frame": [] }).to_string();
     let page = PAGE
         .replace("{policy}", "default-src 'self'")
         .replace("{title}", TITLE)

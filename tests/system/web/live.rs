@@ -22,11 +22,18 @@ use crate::support::http::Http;
 use crate::support::need::Need;
 use crate::support::{Child, Output, Run, TIMEOUT, data, exit, indelible, test, test_if, until};
 
+mod faults;
+
 pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Browser, Need::Program("chromedriver")];
     vec![
         test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
         test_if("web::live::key_events_stay_visible_and_lead_to_their_steps", needs, key_events),
+        test_if("web::live::the_check_reports_empty_disks_and_losses", needs, faults::check),
+        test_if("web::live::a_wiped_node_is_drawn_empty", needs, faults::wiped),
+        test_if("web::live::slow_motion_returns_to_the_present", needs, faults::slow_motion),
+        test_if("web::live::pre_votes_keep_the_fault_in_the_history", needs, faults::pre_votes),
+        test_if("web::live::buttons_report_their_effect_and_stay_put", needs, faults::buttons),
         test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
         test("web::live::live_run_is_served_and_its_traces_replay", plays_traces),
@@ -206,7 +213,7 @@ async fn wipes() -> Result<(), Failed> {
     press(&[], "is the leader. 5 of 5").await?;
     let kills = [r#"{"kill":2}"#, r#"{"kill":3}"#, r#"{"kill":4}"#];
     let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
-    press(&[&kills[..], &wipe].concat(), "3 of 5 nodes are up, but a wiped node").await?;
+    press(&[&kills[..], &wipe].concat(), "2 of 5 nodes are up; wiped node 2 is").await?;
     press(&starts, "is the leader. 5 of 5").await?;
     press(&[], "that the other nodes reported").await?;
     press(&kills[1..], "is the leader. 3 of 5").await?;

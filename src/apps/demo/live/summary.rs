@@ -2,24 +2,30 @@
 
 use std::collections::BTreeSet;
 
+use crate::apps::demo::harness::names;
 use crate::apps::web::live::NodeState;
 use crate::paxos::NodeId;
 
-/// Returns the summary, and whether the cluster lacks a quorum. The `wiped` nodes do not vote.
+/// Returns the summary, and whether the cluster lacks a quorum. The `wiped` nodes do not vote,
+/// so they do not count as up.
 pub(super) fn of(
     nodes: &[NodeState],
     wiped: &BTreeSet<NodeId>,
     leader: Option<NodeId>,
 ) -> (String, bool) {
     let (all, majority) = (nodes.len(), nodes.len() / 2 + 1);
-    let runs = |node: &&NodeState| node.is_up && !node.is_paused;
-    let running = nodes.iter().filter(runs).count();
-    let connected = || (0..).map(NodeId).zip(nodes).filter(|(_, it)| runs(it) && !it.is_cut);
-    let is_bad = connected().filter(|(id, _)| !wiped.contains(id)).count() < majority;
+    let processes = || (0..).map(NodeId).zip(nodes).filter(|(_, it)| it.is_up && !it.is_paused);
+    let (waiting, voters): (Vec<_>, Vec<_>) = processes().partition(|(id, _)| wiped.contains(id));
+    let running = voters.len();
+    let is_bad = voters.iter().filter(|(_, it)| !it.is_cut).count() < majority;
     let is_there = |leader: &NodeId| {
         nodes.get(usize::from(leader.0)).is_some_and(|node| !node.is_paused && !node.is_cut)
     };
-    let up = format!("{running} of {all} nodes {} up", if running == 1 { "is" } else { "are" });
+    let mut up = format!("{running} of {all} nodes {} up", are(running));
+    if !waiting.is_empty() {
+        let waiting: Vec<NodeId> = waiting.iter().map(|(id, _)| *id).collect();
+        up += &format!("; wiped {} {} waiting to recover", names(&waiting), are(waiting.len()));
+    }
     let summary = match leader.filter(is_there) {
         _ if all - wiped.len() < majority => format!(
             "{} of {all} disks are wiped, so decided messages may be lost. Writes are blocked \
@@ -29,15 +35,15 @@ pub(super) fn of(
         _ if running < majority => {
             format!("{up}. Writes are blocked until {majority} nodes are up.")
         }
-        _ if is_bad && connected().count() >= majority => format!(
-            "{up}, but a wiped node cannot vote until it has recovered. Writes are blocked until \
-             {majority} nodes with intact disks are connected."
-        ),
         _ if is_bad => "Too few nodes can reach each other, so writes are blocked.".to_owned(),
         Some(leader) => format!("Node {} is the leader. {up}.", leader.0),
         None => format!("There is no leader yet. {up}."),
     };
     (summary, is_bad)
+}
+
+fn are(count: usize) -> &'static str {
+    if count == 1 { "is" } else { "are" }
 }
 
 #[cfg(test)]
@@ -67,13 +73,13 @@ mod tests {
         }
     }
 
-    /// Fails if a wiped node counts for the majority.
+    /// Fails if a wiped node counts for the majority, or as up.
     #[test]
     fn wiped_nodes_do_not_decide() {
         let up = NodeState { is_up: true, ..NodeState::default() };
         let cases = [
-            ([up; 3], &[2][..], "Node 0 is the leader.", false),
-            ([up, NodeState::default(), up], &[2], "2 of 3 nodes are up, but a wiped node", true),
+            ([up; 3], &[2][..], "Node 0 is the leader. 2 of 3 nodes are up; wiped node 2", false),
+            ([up, NodeState::default(), up], &[2], "1 of 3 nodes is up; wiped node 2 is", true),
             ([up; 3], &[1, 2], "2 of 3 disks are wiped", true),
         ];
         for (nodes, wiped, summary, is_bad) in cases {

@@ -74,7 +74,8 @@ function drawNode(node, id, buttons) {
     className: isSafe ? "" : "unsafe",
     textContent: promised ? `promise ${promised}${isSafe ? "" : " …"}` : "no promise",
   }));
-  if (node.cut.length) role.append(make("small", { className: "cut", textContent: `no link to node${node.cut.length > 1 ? "s" : ""} ${node.cut.join(", ")}` }));
+  const cut = `no link to node${node.cut.length > 1 ? "s" : ""} ${node.cut.join(", ")}`;
+  if (node.cut.length) role.append(make("small", { className: "cut", textContent: cut, title: cut }));
   return make("th", { scope: "row" }, make("div", {}, make("span", { className: "id", textContent: id }), role, ...buttons));
 }
 

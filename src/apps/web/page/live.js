@@ -2,8 +2,8 @@
 
 const STEPS_MAX = 1500, STEPS_KEPT = 1000;
 
-/** The sentence with which the way of a single line begins. */
-const SENT_ONE = "You sent one message.";
+/** The sentences with which the way of a single line begins and ends. */
+const SENT_ONE = "You sent one message.", DECIDED_ONE = "Your message is decided and acknowledged.";
 
 let socket, isFollowing = true;
 /** While a single line is played: the time of the next step, or 0 until its first step is here. */
@@ -12,8 +12,8 @@ let slowUntil;
 let now = { nodes: [], may_press: false, rate: 1, is_lossy: false, news: "", is_bad: false };
 
 function press(what) {
-  slowUntil = what === "send_one" ? 0 : undefined;
-  if (slowUntil === 0) KEYS.End();
+  if (what === "send_one") KEYS.End();
+  setSlow(what === "send_one" ? 0 : undefined);
   if (now.may_press && socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(what));
 }
 
@@ -32,7 +32,7 @@ buttonsOf = id => {
   )];
 };
 
-const news = make("p", { id: "news" });
+const news = make("p", { id: "news", tabIndex: 0 });
 news.setAttribute("role", "status");
 const breaks = make("section", { className: "break" });
 breaks.setAttribute("aria-labelledby", "break");
@@ -49,36 +49,7 @@ $("key").append(make("li", {}, ...swatches, "color indicates the ballot (a leade
 document.body.append(dialog);
 document.body.classList.add("live");
 
-/** The latest faults, elections and recoveries, newest first. */
-let keyEvents = [];
-const keyList = make("ol", { tabIndex: 0, ariaLabel: "Key events" });
-const keySection = make("section", { id: "key-events" }, make("h3", {}, "Key events ", make("small", {}, "newest first")), keyList);
-// A narrow page has no side column.
-const placeKeyEvents = () => (narrow.matches ? $("diagram").parentElement : $("what")).before(keySection);
-narrow.addEventListener("change", placeKeyEvents);
-placeKeyEvents();
-// The steps scroll by themselves, so that the key events stay in view.
-$("what").textContent = "All events";
-$("steps").tabIndex = 0;
-$("steps").parentElement.removeAttribute("tabindex");
-
-function drawKeyEvents() {
-  // An event arrives shortly before its step.
-  const shown = keyEvents.filter(({ t }) => t <= scene.steps.at(-1)?.t);
-  updateChildren(keyList, shown.map(({ t, kind, text }) => {
-    const disabled = t < scene.steps[0].t;
-    const title = disabled ? "This step is too old to show" : "Go to this step";
-    return make("li", {}, make("button", { type: "button", className: kind, textContent: text, value: t, disabled, title }));
-  }));
-}
-
-keyList.addEventListener("click", ({ target, detail }) => {
-  if (!target.matches("button")) return;
-  // Under heavy load, a later summary replaces the step.
-  visit(scene.steps.findIndex(({ t }) => t >= Number(target.value)));
-  follow(false);
-  if (detail > 0) target.blur();
-});
+$("key-list").addEventListener("click", ({ target }) => target.matches("button") && follow(false));
 
 function drawBreaks() {
   const toggle = (text, what, isOn) => button(text, what, { ariaPressed: String(isOn) });
@@ -110,7 +81,7 @@ document.addEventListener("click", ({ target, detail }) => {
 
 /** The news are of now, also while the page shows an earlier step. */
 function drawNews() {
-  const text = isFollowing ? now.news : `Now: ${now.news}`;
+  const text = !isFollowing ? `Now: ${now.news}` : slowUntil ? `Slow motion. Now: ${now.news}` : now.news;
   // A screen reader reads every change, also to the same text.
   if (news.textContent !== text) news.textContent = text;
   news.className = now.is_bad ? "bad" : "";
@@ -134,14 +105,14 @@ check.addEventListener("click", async () => {
 function follow(isOn) {
   isFollowing = isOn;
   drawNews();
-  $("play").textContent = isOn ? "Freeze view" : "Back to live";
+  $("play").textContent = isOn && !slowUntil ? "Freeze view" : "Back to live";
   // A screen reader reads the steps that a person chooses, and the news.
   $("caption").ariaLive = isOn ? "off" : "polite";
 }
 
 onVisit = () => follow(index === scene.steps.length - 1);
-KEYS[" "] = () => follow(!isFollowing);
-KEYS.End = () => { go(Infinity); follow(true); };
+KEYS[" "] = () => isFollowing && !slowUntil ? follow(false) : KEYS.End();
+KEYS.End = () => { slowUntil = undefined; go(Infinity); follow(true); };
 for (let id = 0; id < 10; id++) KEYS[id] = () => $("grid").querySelectorAll(".acts")[id]?.querySelector("button").focus();
 const pressBeside = name => () => {
   const acts = document.activeElement.closest(".acts");
@@ -154,19 +125,27 @@ KEYS.s = pressBeside("Start");
 document.addEventListener("keydown", event => { if (dialog.open) event.stopImmediatePropagation(); }, true);
 document.querySelector(".hint").textContent = "Arrow keys: step. 0–4: select node. K: kill node. S: start node.";
 
+const says = sentence => ({ note, text }) => (note + text).includes(sentence);
+
+/** Sets `slowUntil`, and tells the viewer whether the steps are behind. */
+function setSlow(until) {
+  slowUntil = until;
+  follow(isFollowing);
+}
+
 /** Moves on to the newest step, faster if many wait. */
 setInterval(() => {
+  // Without a majority the write has no end, and under load its steps are not the only ones.
+  if (slowUntil && (now.is_bad || now.rate > 0)) setSlow(undefined);
   const behind = scene.steps.length - 1 - index;
   if (!isFollowing || behind <= 0) return;
-  const isSent = ({ note, text }, at) => at > index && (note + text).includes(SENT_ONE);
-  const next = slowUntil === 0 ? scene.steps.findLastIndex(isSent) : slowUntil ? index + 1 : -1;
-  if (next < 0) show(index + Math.ceil(behind / 6));
+  const sent = slowUntil === 0 ? scene.steps.findLastIndex(says(SENT_ONE)) : -1;
+  if (!slowUntil && sent <= index) show(index + Math.ceil(behind / 6));
   else if (Date.now() >= slowUntil) {
-    show(next);
-    slowUntil = Date.now() + readingTime(scene.steps[index]);
+    show(slowUntil ? index + 1 : sent);
+    const step = scene.steps[index];
+    setSlow(says(DECIDED_ONE)(step) ? undefined : Date.now() + readingTime(step));
   }
-  // Somebody else has started the load again.
-  if (slowUntil && behind > 100 && now.rate > 0) slowUntil = undefined;
 }, 120);
 
 function addLines(text) {
@@ -193,7 +172,7 @@ function receive({ all, more, state, proof, key_events }) {
     if (scene.steps.length) show(scene.steps.length - 1);
   }
   if (more) addLines(more);
-  keyEvents = key_events ?? keyEvents;
+  scene.key_events = key_events ?? scene.key_events;
   drawKeyEvents();
   if (state) {
     now = { ...now, ...state };

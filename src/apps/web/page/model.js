@@ -6,7 +6,7 @@
  * Reads JSON lines. Returns the scenes, each with its steps. A scene that breaks a rule also has the
  * steps of the `correct` run, and the step of its `disagreement`. A real run may have an `overview`,
  * an `outcome`, the `failure` of its case, and `commands`: the numbers of the steps that show a line
- * of its script.
+ * of its script. A run of the live view has `key_events`.
  */
 function readScenes(lines) {
   const scenes = [];

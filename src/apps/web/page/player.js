@@ -94,6 +94,37 @@ function countSteps() {
   }));
 }
 
+/** Adds the list of the latest faults, elections and recoveries, which only a live run has. */
+function openKeyEvents() {
+  $("key-events").hidden = false;
+  document.body.classList.add("keyed");
+  // A narrow page has no side column.
+  const place = () => (narrow.matches ? $("diagram").parentElement : $("what")).before($("key-events"));
+  narrow.addEventListener("change", place);
+  place();
+  // The steps scroll by themselves, so that the key events stay in view.
+  $("what").textContent = "All events";
+  $("steps").tabIndex = 0;
+  $("steps").parentElement.removeAttribute("tabindex");
+  $("key-list").addEventListener("click", ({ target, detail }) => {
+    if (!target.matches("button")) return;
+    // Under heavy load, a later summary replaces the step.
+    visit(scene.steps.findIndex(({ t }) => t >= Number(target.value)));
+    if (detail > 0) target.blur();
+  });
+  drawKeyEvents();
+}
+
+function drawKeyEvents() {
+  // An event arrives shortly before its step.
+  const shown = scene.key_events.filter(({ t }) => t <= scene.steps.at(-1)?.t);
+  updateChildren($("key-list"), shown.map(({ t, kind, text }) => {
+    const disabled = t < scene.steps[0].t;
+    const title = disabled ? "This step is too old to show" : "Go to this step";
+    return make("li", {}, make("button", { type: "button", className: kind, textContent: text, value: t, disabled, title }));
+  }));
+}
+
 function turnTo(link, other, text) {
   link.hidden = !other;
   link.href = `#${other?.name}`;
@@ -251,3 +282,4 @@ for (const { name, title, chapter: of } of scenes) {
 document.body.classList.toggle("single", scenes.length === 1);
 drawKey($("key"));
 openScene();
+if (scene.key_events) openKeyEvents();

@@ -237,6 +237,7 @@ pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
         })),
         "acknowledged": proof.map(|proof| proof.acknowledged),
         "acknowledged_unchecked": proof.map(|proof| proof.unchecked.total()),
+        "acknowledged_missing": proof.map(|proof| proof.unchecked.on_no_store),
         "refuted": outcome.as_ref().err().map(|refuted| json!({
             "invariant": refuted.invariant.name(),
             "why": refuted.why,
