@@ -8,7 +8,7 @@
 //! clients would miss each commit, which would double the number of commits.
 //!
 //! Both waits grow with the *cost* of a commit: its local duration, or the decision latency if that
-//! is shorter. A batch of `FULL_BYTES` does not wait.
+//! is shorter. A batch does not wait if it has `FULL_BYTES`, or an urgent event.
 
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,7 @@ const FULL_BYTES: usize = 256 << 10;
 pub(crate) struct Batcher {
     events: Vec<NodeInput>,
     bytes: usize,
+    is_urgent: bool,
     /// The time at which the last batch was released.
     released_at: Instant,
     /// Whether the last batch was still undecided at the previous call of `take`.
@@ -56,6 +57,7 @@ impl Batcher {
         Batcher {
             events: Vec::new(),
             bytes: 0,
+            is_urgent: false,
             released_at: Instant::now(),
             is_undecided: false,
             decision: Duration::ZERO,
@@ -69,6 +71,12 @@ impl Batcher {
     pub(crate) fn add(&mut self, event: impl Into<NodeInput>, bytes: usize) {
         self.expected = self.expected.saturating_sub(1);
         self.bytes += bytes;
+        self.events.push(event.into());
+    }
+
+    /// Adds an event, and makes the next call of [`Batcher::take`] release the whole batch.
+    pub(crate) fn add_urgent(&mut self, event: impl Into<NodeInput>) {
+        self.is_urgent = true;
         self.events.push(event.into());
     }
 
@@ -116,7 +124,7 @@ impl Batcher {
             self.decision = waited;
         }
         self.is_undecided = is_deciding;
-        if self.bytes >= FULL_BYTES {
+        if self.is_urgent || self.bytes >= FULL_BYTES {
             return self.take_all();
         }
         let cost = self.slow_cost();
@@ -136,6 +144,7 @@ impl Batcher {
     /// Returns the whole batch without waiting.
     pub(crate) fn take_all(&mut self) -> Vec<NodeInput> {
         self.pauses.clear();
+        self.is_urgent = false;
         (self.expected, self.bytes, self.is_undecided) = (0, 0, true);
         self.released_at = Instant::now();
         std::mem::take(&mut self.events)
@@ -158,6 +167,20 @@ mod tests {
         batcher.add(Event::Heal, 0);
         batcher.released_at -= VOTES_DELAY;
         assert_eq!(batcher.take(true).len(), 1, "the votes take too long");
+    }
+
+    /// Fails if an urgent event waits for votes, or if later batches no longer wait.
+    #[test]
+    fn an_urgent_event_releases_only_its_own_batch() {
+        let mut batcher = Batcher::new();
+        let mut take_while_deciding = |add: fn(&mut Batcher)| {
+            batcher.released_at += Duration::from_secs(3600);
+            add(&mut batcher);
+            batcher.take(true).len()
+        };
+        assert_eq!(take_while_deciding(|batcher| batcher.add(Event::Heal, 0)), 0);
+        assert_eq!(take_while_deciding(|batcher| batcher.add_urgent(Event::Skip(1))), 2);
+        assert_eq!(take_while_deciding(|batcher| batcher.add(Event::Heal, 0)), 0);
     }
 
     /// Fails if batches overlap on slow disks, so that each request waits for two commits. Also

@@ -8,16 +8,23 @@ use crate::node::trace::annotation::Fault;
 use crate::wire::client::{Order, Role};
 
 impl EventLoop {
-    /// Defers a fault order to the end of this loop iteration. On a leader, a skip or heal also
-    /// joins the client batch, which orders it with the requests.
+    /// Executes a fault order in this loop iteration, and confirms it at the iteration's end.
+    ///
+    /// A skip or heal joins the client batch, which orders it with the requests. That batch must
+    /// not wait: a request that a follower forwards bypasses it, and would overtake the order.
     pub(super) fn queue_fault(&mut self, order: Order, done: oneshot::Sender<Result<(), String>>) {
         match order {
-            Order::Skip(count) if self.is_leader() => {
-                self.record_fault(Fault::Skip(count));
-                self.batcher.add(Event::Skip(count), 0);
+            // The node may win an election later in this iteration, but would have skipped nothing.
+            Order::Skip(_) if !self.is_leader() => {
+                let _ = done.send(Err(self.not_leader()));
+                return;
             }
-            Order::Heal if self.is_leader() => self.batcher.add(Event::Heal, 0),
-            Order::Skip(_) | Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
+            Order::Skip(count) => {
+                self.record_fault(Fault::Skip(count));
+                self.batcher.add_urgent(Event::Skip(count));
+            }
+            Order::Heal if self.is_leader() => self.batcher.add_urgent(Event::Heal),
+            Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
         }
         self.defer(move |this| {
             // A send error means that the requester is gone.
@@ -29,9 +36,7 @@ impl EventLoop {
     fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
         match order {
             Order::Heal => Ok(()),
-            Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => {
-                Err(format!("node {} is not the leader", self.node.status().node.0))
-            }
+            Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => Err(self.not_leader()),
             Order::Skip(_) => Ok(()),
             Order::Lose { to, percent } => {
                 self.record_fault(Fault::LinkLoss { to: *to, percent: *percent });
@@ -50,6 +55,10 @@ impl EventLoop {
         if let Some(annotator) = &self.annotator {
             annotator.record_fault(fault);
         }
+    }
+
+    fn not_leader(&self) -> String {
+        format!("node {} is not the leader", self.node.status().node.0)
     }
 
     fn is_leader(&self) -> bool {

@@ -5,6 +5,7 @@ mod extremes;
 mod first_requests;
 mod large_states;
 mod long_replies;
+mod orders;
 mod panics;
 mod threads;
 #[cfg(feature = "cli")]
