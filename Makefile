@@ -2,7 +2,7 @@
 # `##` comment above its rule.
 
 CARGO ?= cargo
-DIR ?= tests/cases
+DIR ?= tests/cases tests/experiments
 COUNTS ?= quick
 ifeq ($(filter quick full,$(COUNTS)),)
 $(error COUNTS is "$(COUNTS)"; expected quick or full)
@@ -18,7 +18,7 @@ DIST := indelible-$(VERSION)
 PREVIOUS_RELEASE = $(shell awk 'END { print $$2 }' tests/released/releases.txt)
 
 .PHONY: build run demo test unit-tests integration-tests doc-tests test-again test-build \
-	test-subject seeds cases lint lint-scripts tools \
+	test-subject seeds cases repeat-cases lint lint-scripts tools \
 	quick check licenses soak sim api-schema sabotage bench measure \
 	man released dist clean help
 
@@ -121,6 +121,13 @@ seeds: build
 cases: build
 	$(BINARY) grade $(DIR)$(if $(filter tests/cases tests/cases/,$(DIR)), --log error)
 
+FOUR_GRADERS = seq 4 | xargs -P 4 -I {} $(BINARY) grade --limit 60s --log error
+## Repeats the cases with four masters at once, to find races (part of `make soak`).
+repeat-cases: build
+	$(FOUR_GRADERS) --times 25 tests/cases
+	export INDELIBLE_COMMIT=sled; $(FOUR_GRADERS) --times 5 tests/experiments
+	export INDELIBLE_COMMIT=tail; $(FOUR_GRADERS) --times 5 tests/experiments
+
 ## Checks all Rust code with rustfmt, clippy and rustdoc.
 # --all-targets would skip the benchmarks that run only by name.
 lint:
@@ -166,6 +173,7 @@ soak: build released
 		-- $(ALL_UNIT_TESTS) --skip runner::every_planted_bug_is_found && \
 	$(CARGO) test --locked --doc || \
 		{ echo "to reproduce this run: make soak INDELIBLE_SEED=$$seed"; exit 1; }
+	$(MAKE) --no-print-directory repeat-cases
 	$(BINARY) sim --count 1000000
 	$(BINARY) sim --wal --count 1000000
 	$(BINARY) sim --explore full

@@ -128,6 +128,7 @@ impl MockConnection {
                 | ToNode::SetTimeBack { .. }
                 | ToNode::RetentionHold { .. }
                 | ToNode::Alerts { .. }
+                | ToNode::PendingWrites { .. }
                 | ToNode::Watch { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),

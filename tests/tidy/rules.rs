@@ -239,7 +239,7 @@ fn owners(file: &File) -> Vec<Violation> {
 
 fn unsafe_code(file: &File) -> Vec<Violation> {
     let mut found = Vec::new();
-    if file.name == "cli/allocator.rs" || file.name == "apps/demo/power/seccomp.rs" {
+    if file.name == "cli/allocator.rs" || file.name == "tools/local/power/seccomp.rs" {
         return found;
     }
     if file.name != "storage/disk/hook.rs" && file.name != "storage/disk/lease.rs" {

@@ -3,21 +3,17 @@
 //! With honest disks, no acknowledged message may be lost. The control then repeats the failure
 //! with disks that ignore fsync, and must lose messages. This shows that the demo can see a loss.
 
-mod disks;
-mod seccomp;
-
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
-use self::disks::LostData;
-pub(crate) use self::disks::{Disks, SetupError};
 use super::harness::{DemoHarness, names, print_introduction, replicas, wait_until};
 use super::{Error, Options, final_check, program, refuted};
 use crate::apps::master::counted;
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
+use crate::tools::local::power::{Disks, LostData};
 use crate::wire::drop::Loss;
 
 const NODES: u16 = 5;
@@ -45,10 +41,8 @@ pub(crate) async fn play(
     let demo = PowerDemo { options, disks };
     let outcome = demo.run(seed, out).await;
     // Any other error is then only a consequence of this one.
-    match disks.take_failure() {
-        Some(error) => Err(refuted(format!("cannot intercept an fsync call: {error}"))),
-        None => outcome,
-    }
+    disks.check()?;
+    outcome
 }
 
 struct PowerDemo<'d> {
@@ -117,12 +111,14 @@ impl PowerDemo<'_> {
 
     /// Stalls the victims' disks while the clients keep sending.
     async fn stall(&self, harness: &DemoHarness<'_>, victims: &[NodeId]) -> Result<(), Error> {
-        self.disks.stall(victims.iter().map(|node| harness.cluster.store(*node)).collect());
+        let stores = || victims.iter().map(|node| harness.cluster.store(*node));
+        self.disks.stall(stores());
         // On a busy machine, the next fsync may be far off. Nodes that never call fsync just keep
         // acknowledging messages.
         let enough = harness.storm.acknowledged() + MESSAGES;
         wait_until("the nodes have stopped writing to their disks", || {
-            Ok(self.disks.has_waiting_call() || harness.storm.acknowledged() >= enough)
+            let is_waiting = stores().any(|store| self.disks.faults(&store).has_waiting_call);
+            Ok(is_waiting || harness.storm.acknowledged() >= enough)
         })
         .await?;
         tokio::time::sleep(STALL).await;
@@ -154,13 +150,13 @@ impl PowerDemo<'_> {
     async fn run_control(&self, out: &mut dyn Write) -> Result<(), Error> {
         writeln!(out, "\nControl: a new cluster on broken disks, which is EXPECTED to lose data")?;
         let mut harness = self.start_cluster(out).await?;
-        self.disks.ignore_syncs();
+        let all = replicas(&harness.cluster);
+        self.disks.ignore_syncs(all.iter().map(|node| harness.cluster.store(*node)));
         writeln!(
             harness.out,
             "  The first message is acknowledged. From now on, the disks ignore fsync."
         )?;
         harness.wait_for_acks(MESSAGES).await?;
-        let all = replicas(&harness.cluster);
         harness.cluster.kill_all(&all);
         writeln!(harness.out, "  The power fails on all {NODES} nodes. Reading their disks.")?;
         let mut stores = Vec::new();

@@ -1,6 +1,6 @@
-//! Explains why the master ignores a script line, using only the script's text.
+//! Explains why the master ignores or rejects a script line, using only the script's text.
 
-use super::parse::{CLIENTS_MAX, Command, SKIP_MAX, first_word};
+use super::parse::{CLIENTS_MAX, Command, Experiment, SKIP_MAX, first_word};
 use crate::cluster::MEMBERS_MAX;
 use crate::text::terminal::harmless;
 
@@ -16,6 +16,17 @@ const COMMANDS: [(&str, &str); 8] = [
     ("printChatLog", "CLIENT"),
 ];
 
+/// The same for each [`Experiment`].
+const EXPERIMENTS: [(&str, &str); 7] = [
+    ("printDisk", "SERVER"),
+    ("crashClient", "CLIENT"),
+    ("restartClient", "CLIENT"),
+    ("trackDisks", ""),
+    ("stallDisk", "SERVER..."),
+    ("ignoreFsync", "SERVER..."),
+    ("cutPower", "SERVER..."),
+];
+
 /// The number of bytes of a line that a report quotes.
 const QUOTED_BYTES_MAX: usize = 60;
 
@@ -24,13 +35,20 @@ const QUOTED_BYTES_MAX: usize = 60;
 pub(crate) struct Checker {
     /// The numbers of servers and clients, after the first valid `start`.
     started: Option<(usize, usize)>,
+    tracks_disks: bool,
 }
 
 impl Checker {
-    /// Returns the report for the next line, if the master ignores it. Blank lines and comments
-    /// get no report.
+    /// Returns the report for the next line, if the master cannot execute it. Blank lines and
+    /// comments get no report.
     pub(crate) fn check(&mut self, line: &[u8]) -> Option<String> {
-        self.reason(line).map(|reason| report(line, &reason))
+        let describe = if is_experiment(line) { rejection } else { report };
+        self.reason(line).map(|reason| describe(line, &reason))
+    }
+
+    /// Whether a valid `trackDisks` was among the lines so far.
+    pub(crate) fn tracks_disks(&self) -> bool {
+        self.tracks_disks
     }
 
     fn reason(&mut self, line: &[u8]) -> Option<String> {
@@ -49,6 +67,10 @@ impl Checker {
                 self.started = Some((nodes.into(), clients));
                 None
             }
+            (None, Command::Experiment(Experiment::TrackDisks)) => {
+                let is_repeated = std::mem::replace(&mut self.tracks_disks, true);
+                is_repeated.then(|| "the disks are already tracked".to_owned())
+            }
             (None, _) => Some("no valid `start` command precedes this line".to_owned()),
             (Some(_), Command::Start { .. }) => Some("the cluster is already started".to_owned()),
             (Some((_, clients)), Command::Send { client, .. } | Command::Print(client)) => {
@@ -58,16 +80,43 @@ impl Checker {
                 missing("server", node.into(), nodes)
             }
             (Some(_), Command::AllClear | Command::Bomb(_) | Command::Skip(_)) => None,
+            (Some((nodes, clients)), Command::Experiment(experiment)) => match experiment {
+                Experiment::TrackDisks => Some("this command must come before `start`".to_owned()),
+                Experiment::PrintDisk(node) => missing("server", node.0.into(), nodes),
+                Experiment::CrashClient(client) | Experiment::RestartClient(client) => {
+                    missing("client", client, clients)
+                }
+                Experiment::Fault(..) if !self.tracks_disks => {
+                    Some("this command requires `trackDisks` before `start`".to_owned())
+                }
+                Experiment::Fault(_, victims) => {
+                    victims.iter().find_map(|node| missing("server", node.0.into(), nodes))
+                }
+            },
         }
     }
 }
 
+/// Returns whether a line is meant as an [`Experiment`], even if the line is invalid.
+pub(super) fn is_experiment(line: &[u8]) -> bool {
+    EXPERIMENTS.iter().any(|(name, _)| first_word(line).eq_ignore_ascii_case(name.as_bytes()))
+}
+
 /// Formats the message that `line` is ignored for `reason`.
 pub(super) fn report(line: &[u8], reason: &str) -> String {
+    format!("ignoring {}: {reason}", quote(line))
+}
+
+/// Formats the message that `line` ends the run for `reason`.
+pub(super) fn rejection(line: &[u8], reason: &str) -> String {
+    format!("cannot execute {}: {reason}", quote(line))
+}
+
+fn quote(line: &[u8]) -> String {
     let line = line.trim_ascii();
     let (quoted, rest) = line.split_at(line.len().min(QUOTED_BYTES_MAX));
     let more = if rest.is_empty() { "" } else { "..." };
-    format!("ignoring \"{}{more}\": {reason}", harmless(quoted))
+    format!("\"{}{more}\"", harmless(quoted))
 }
 
 /// Explains why a line is not a valid command.
@@ -76,16 +125,19 @@ fn syntax_error(line: &[u8]) -> Option<String> {
     if word.is_empty() || word.starts_with(b"#") {
         return None;
     }
-    let known = COMMANDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    let mut commands = COMMANDS.iter().chain(&EXPERIMENTS);
+    let known = commands.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     Some(match known {
         None => "unknown command; see docs/master.md".to_owned(),
         Some((name, _)) if word != name.as_bytes() => {
             format!("unknown command; did you mean `{name}`?")
         }
+        Some((name, "")) => format!("`{name}` takes no arguments"),
         Some((name, arguments)) => {
             let numbers = match *name {
                 "start" => format!("1 to {MEMBERS_MAX} servers and at most {CLIENTS_MAX} clients"),
                 "skipSlots" => format!("a number from 0 to {SKIP_MAX}"),
+                _ if arguments.ends_with("...") => "one or more non-negative integers".to_owned(),
                 _ => "a non-negative integer".to_owned(),
             };
             format!("expected `{name} {arguments}`, with {numbers}")
@@ -100,7 +152,8 @@ mod tests {
     /// Fails if the reason names a highest ID although there are no clients.
     #[test]
     fn a_script_without_clients_has_no_highest_id() {
-        let reason = Checker { started: Some((3, 0)) }.reason(b"printChatLog 0");
+        let mut checker = Checker { started: Some((3, 0)), tracks_disks: false };
+        let reason = checker.reason(b"printChatLog 0");
         assert_eq!(reason.as_deref(), Some("there is no client 0; the script started no clients"));
     }
 
@@ -110,7 +163,19 @@ mod tests {
         let script = [
             ("allClear", "no valid `start`"),
             ("start 60000 1", "expected `start SERVERS CLIENTS`, with 1 to"),
+            ("cutPower 0", "cannot execute \"cutPower 0\": no valid `start`"),
+            ("trackDisks 1", "takes no arguments"),
+            ("trackDisks", ""),
+            ("trackDisks", "already tracked"),
             ("start 3 2\r\n", ""),
+            ("trackDisks", "must come before `start`"),
+            ("stallDisk", "expected `stallDisk SERVER...`, with one or more"),
+            ("ignoreFsync 0,1", "expected `ignoreFsync SERVER...`"),
+            ("cutPower 0 3", "there is no server 3"),
+            ("cutpower 0", "cannot execute \"cutpower 0\": unknown command; did you mean"),
+            ("printDisk 0 1", "expected `printDisk SERVER`"),
+            ("printDisk 3", "there is no server 3"),
+            ("restartClient 2", "there is no client 2"),
             (" \r\n", ""),
             ("# a comment", ""),
             ("\u{a0}\u{a0}# a comment", ""),

@@ -8,6 +8,7 @@
 //!
 //! **Architecture invariant:** the master takes no part in the protocol's decisions.
 
+mod disks;
 pub(crate) mod expected_output;
 pub(crate) mod ignored;
 pub mod parse;
@@ -21,14 +22,15 @@ use std::path::PathBuf;
 use tokio::sync::mpsc;
 
 pub(crate) use recorder::counted;
-pub use room::Error;
+pub(crate) use room::Error;
 pub(crate) use streams::{Script, stdout_closed, termination_signal};
 
 use crate::storage::wal::CommitMode;
 use crate::text::{Cause, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 use crate::tools::local::journal::Journal;
-use parse::Command;
+use crate::tools::local::power::Disks;
+use parse::{Command, Experiment};
 use recorder::Recorder;
 use room::{Outcome, Room};
 
@@ -60,7 +62,8 @@ pub struct Options {
 /// # Errors
 ///
 /// If the cluster cannot be started, a server or a client exits unexpectedly, a message is
-/// rejected, or the commands are not text (a system error of the kind `InvalidData`).
+/// rejected, an experiment is impossible, or the commands are not text (a system error of the kind
+/// `InvalidData`).
 pub(crate) async fn run(
     options: &Options,
     script: Script,
@@ -73,6 +76,7 @@ pub(crate) async fn run(
         options,
         script_name: script.name,
         is_verbose,
+        disks: None,
         room: None,
         checker: ignored::Checker::default(),
         recorder: journal.map(Recorder::new),
@@ -112,6 +116,8 @@ struct Master<'a> {
     options: &'a Options,
     script_name: String,
     is_verbose: bool,
+    /// The disks of `trackDisks`, until `start` passes them to the room.
+    disks: Option<Disks>,
     /// The cluster, after the first valid `start`.
     room: Option<Room>,
     checker: ignored::Checker,
@@ -169,13 +175,26 @@ impl Master<'_> {
         if let Some(recorder) = &mut self.recorder {
             recorder.begin_step(self.room.as_mut(), number, line);
         }
+        let mut is_fatal = ignored::is_experiment(line);
         if report.is_none()
             && let Some(command) = command
-            && let Outcome::Ignored(reason) = self.apply(command).await?
         {
-            report = Some(ignored::report(line, reason));
+            match self.apply(command).await? {
+                Outcome::Ignored(reason) => report = Some(ignored::report(line, reason)),
+                Outcome::Impossible(reason) => {
+                    report = Some(ignored::rejection(line, &reason));
+                    is_fatal = true;
+                }
+                Outcome::Done | Outcome::Ordered(_) | Outcome::Printed(_) => (),
+            }
         }
         let Some(report) = report else { return Ok(()) };
+        if is_fatal {
+            if let Some(recorder) = &mut self.recorder {
+                recorder.describe(format!("Error: {report}"));
+            }
+            return Err(Error::Script(format!("{}: line {number}: {report}", self.script_name)));
+        }
         if let Some(recorder) = &mut self.recorder {
             recorder.describe(format!("Warning: {report}"));
         }
@@ -188,12 +207,13 @@ impl Master<'_> {
     /// Executes a command that the checker has passed.
     async fn apply(&mut self, command: Command) -> Result<Outcome, Error> {
         let Some(recorder) = &mut self.recorder else {
-            return apply(&mut self.room, self.options, command, None).await;
+            return apply(&mut self.room, &mut self.disks, self.options, command, None).await;
         };
         // The description comes first, because a signal may interrupt the command.
         recorder.describe(recorder::intent(&command));
         let journal = Some(recorder.journal());
-        let outcome = apply(&mut self.room, self.options, command.clone(), journal).await?;
+        let outcome =
+            apply(&mut self.room, &mut self.disks, self.options, command.clone(), journal).await?;
         recorder.record_outcome(self.room.as_mut(), &command, &outcome);
         Ok(outcome)
     }
@@ -201,6 +221,7 @@ impl Master<'_> {
 
 async fn apply(
     room: &mut Option<Room>,
+    disks: &mut Option<Disks>,
     options: &Options,
     command: Command,
     journal: Option<&mut Journal>,
@@ -209,7 +230,9 @@ async fn apply(
         return room.apply(command).await;
     }
     if let Command::Start { nodes, clients } = command {
-        *room = Some(Room::start(options, nodes, clients, journal).await?);
+        *room = Some(Room::start(options, nodes, clients, disks.take(), journal).await?);
+    } else if command == Command::Experiment(Experiment::TrackDisks) {
+        *disks = Some(Disks::attach(&options.program).map_err(Error::Disks)?);
     }
     Ok(Outcome::Done)
 }

@@ -3,7 +3,11 @@
 //! The parser is lenient: lines may have trailing whitespace, the last newline may be missing, and
 //! messages need not be UTF-8. Any Unicode blank separates words, because scripts are pasted from
 //! web pages. The module [`text`](crate::text) handles the encoding of the whole script. A line
-//! that is not a command is ignored without an error.
+//! that is not a command is ignored without an error, unless it names an [`Experiment`].
+
+use std::collections::BTreeSet;
+
+use crate::paxos::NodeId;
 
 /// A command of the master program.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +38,35 @@ pub enum Command {
     Skip(u64),
     /// Print the chat log of a client.
     Print(usize),
+    /// A command that the assignment does not define.
+    Experiment(Experiment),
+}
+
+/// A command for durability experiments. The master never ignores such a command, because the
+/// output would then seem to be the result of a fault that has not happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Experiment {
+    /// Print the messages in the store of a dead node.
+    PrintDisk(NodeId),
+    /// Kill a client.
+    CrashClient(usize),
+    /// Start a dead client with an empty memory.
+    RestartClient(usize),
+    /// Intercept the fsync calls of all nodes.
+    TrackDisks,
+    /// Inject a fault into the tracked disks of these nodes.
+    Fault(DiskFault, Vec<NodeId>),
+}
+
+/// A fault of a tracked disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskFault {
+    /// Fsync calls no longer return.
+    Stall,
+    /// Fsync calls succeed without effect.
+    IgnoreFsync,
+    /// The node dies, and the disk loses what was not fsynced.
+    CutPower,
 }
 
 /// The maximum number of clients in one run. Each client is a process.
@@ -65,6 +98,27 @@ impl Command {
             b"timeBombLeader" => words.number().map(Command::Bomb),
             b"skipSlots" => words.number().filter(|count| *count <= SKIP_MAX).map(Command::Skip),
             b"printChatLog" => words.index().map(Command::Print),
+            name => Experiment::parse(name, words).map(Command::Experiment),
+        }
+    }
+}
+
+impl Experiment {
+    fn parse(name: &[u8], mut arguments: Words<'_>) -> Option<Experiment> {
+        let numbers = arguments.all_numbers()?;
+        let node = |number: &u64| u16::try_from(*number).ok().map(NodeId);
+        let fault = |fault| {
+            let nodes: BTreeSet<NodeId> = numbers.iter().map(node).collect::<Option<_>>()?;
+            Some(Experiment::Fault(fault, nodes.into_iter().collect()))
+        };
+        match (name, &numbers[..]) {
+            (b"printDisk", [number]) => node(number).map(Experiment::PrintDisk),
+            (b"crashClient", &[client]) => client.try_into().ok().map(Experiment::CrashClient),
+            (b"restartClient", &[client]) => client.try_into().ok().map(Experiment::RestartClient),
+            (b"trackDisks", []) => Some(Experiment::TrackDisks),
+            (b"stallDisk", [_, ..]) => fault(DiskFault::Stall),
+            (b"ignoreFsync", [_, ..]) => fault(DiskFault::IgnoreFsync),
+            (b"cutPower", [_, ..]) => fault(DiskFault::CutPower),
             _ => None,
         }
     }
@@ -111,6 +165,15 @@ impl<'l> Words<'l> {
         std::str::from_utf8(word).ok().filter(|_| is_number)?.parse().ok()
     }
 
+    /// Takes all words up to the end of the line or a comment. Each must be a number.
+    fn all_numbers(&mut self) -> Option<Vec<u64>> {
+        let mut numbers = Vec::new();
+        while !matches!(first_word(self.0), [] | [b'#', ..]) {
+            numbers.push(self.number()?);
+        }
+        Some(numbers)
+    }
+
     fn index(&mut self) -> Option<usize> {
         self.number()?.try_into().ok()
     }
@@ -148,6 +211,13 @@ mod tests {
                 assert_eq!(Command::parse(&line), Some(command.clone()), "{}", line.escape_ascii());
             }
         }
+    }
+
+    /// Fails if a list loses a server or keeps a repeat, or if a comment counts as an argument.
+    #[test]
+    fn a_disk_fault_takes_a_list_of_servers() {
+        let cut = Experiment::Fault(DiskFault::CutPower, vec![NodeId(0), NodeId(2)]);
+        assert_eq!(Command::parse(b"cutPower 2 0  2 # not 1\r\n"), Some(Command::Experiment(cut)));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 
 use rustix::process::Signal;
 
-use super::parse::Command;
+use super::parse::{Command, DiskFault, Experiment};
 use super::room::{Outcome, Room};
 use crate::paxos::NodeId;
 use crate::tools::local::journal::{Cause, Journal, ScriptLine, shortened};
@@ -67,6 +67,9 @@ impl<'j> Recorder<'j> {
             (Command::Crash(node), Outcome::Done) => {
                 expect_kill(NodeId(*node), Cause::Crash { step });
             }
+            (Command::Experiment(Experiment::Fault(DiskFault::CutPower, nodes)), Outcome::Done) => {
+                nodes.iter().for_each(|node| expect_kill(*node, Cause::PowerCut { step }));
+            }
             (Command::Bomb(fuse), Outcome::Ordered(leader)) => {
                 expect_kill(*leader, Cause::Bomb { step });
                 self.describe(bomb(&format!("The leader, node {},", leader.0), *fuse));
@@ -76,6 +79,9 @@ impl<'j> Recorder<'j> {
             }
             (Command::Print(client), Outcome::Printed(lines)) => {
                 self.describe(printed(*client, lines));
+            }
+            (Command::Experiment(Experiment::PrintDisk(node)), Outcome::Printed(lines)) => {
+                self.describe(stored(*node, lines));
             }
             _ => {}
         }
@@ -88,14 +94,15 @@ impl<'j> Recorder<'j> {
     }
 
     fn record_exits(&mut self, room: Option<&mut Room>) {
-        let Some(Room { cluster, .. }) = room else { return };
-        for node in (0..cluster.cluster().members()).map(NodeId) {
-            if let Some(status) = cluster.ended(node)
-                && let Some(process) = cluster.process_id(node)
+        let Some(room) = room else { return };
+        for node in (0..room.cluster.cluster().members()).map(NodeId) {
+            if let Some(status) = room.cluster.ended(node)
+                && let Some(process) = room.cluster.process_id(node)
                 && self.ended.insert(process)
             {
                 let cause = match self.causes.remove(&process) {
                     Some(cause) if status.signal() == Some(Signal::KILL.as_raw()) => cause,
+                    _ if room.has_refused(node) => Cause::LostData,
                     _ => Cause::Other(status),
                 };
                 self.journal.record_exit(node, cause);
@@ -127,6 +134,28 @@ pub(super) fn intent(command: &Command) -> String {
         Command::Bomb(fuse) => bomb("The leader", *fuse),
         Command::Skip(count) => skip("The leader", *count),
         Command::Print(client) => format!("Client {client} prints its log."),
+        Command::Experiment(experiment) => experiment_intent(experiment),
+    }
+}
+
+fn experiment_intent(experiment: &Experiment) -> String {
+    match experiment {
+        Experiment::PrintDisk(node) => format!("The script reads the disk of node {}.", node.0),
+        Experiment::CrashClient(client) => format!("The script kills client {client}."),
+        Experiment::RestartClient(client) => {
+            format!("The script restarts client {client} with an empty memory.")
+        }
+        Experiment::TrackDisks => "The script tracks which data each node has fsynced.".to_owned(),
+        Experiment::Fault(fault, nodes) => {
+            let effect = |NodeId(node): &NodeId| match fault {
+                DiskFault::Stall => format!("The disk of node {node} stalls in every fsync."),
+                DiskFault::IgnoreFsync => format!("The disk of node {node} now ignores fsync."),
+                DiskFault::CutPower => {
+                    format!("A power failure discards the unsynced data of node {node}.")
+                }
+            };
+            nodes.iter().map(effect).collect::<Vec<_>>().join(" ")
+        }
     }
 }
 
@@ -148,8 +177,19 @@ fn printed(client: usize, lines: &[u8]) -> String {
     if lines.is_empty() {
         return format!("Client {client} prints nothing: it has not received any messages yet.");
     }
+    listing(&format!("Client {client} prints its log"), lines)
+}
+
+fn stored(NodeId(node): NodeId, lines: &[u8]) -> String {
+    if lines.is_empty() {
+        return format!("The disk of node {node} holds no messages.");
+    }
+    listing(&format!("The disk of node {node} holds these messages"), lines)
+}
+
+fn listing(heading: &str, lines: &[u8]) -> String {
     let mut lines = lines.split_inclusive(|byte| *byte == b'\n');
-    let mut text = format!("Client {client} prints its log (slot, sender and text):");
+    let mut text = format!("{heading} (slot, sender and text):");
     for line in lines.by_ref().take(PRINTED_LINES_MAX) {
         text += &format!("\n{}", shortened(line.trim_ascii_end(), LINE_BYTES_MAX));
     }

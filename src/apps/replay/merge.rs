@@ -150,10 +150,10 @@ impl Merge {
         let restart_us = trace.next.is_some().then_some(trace.us);
         process.exit_us = match process.cause {
             // An idle node writes its last line before the command that kills it.
-            Some(Cause::Crash { step } | Cause::Bomb { step }) => {
+            Some(Cause::Crash { step } | Cause::Bomb { step } | Cause::PowerCut { step }) => {
                 Some(us.max(self.journal.steps[step].us).min(restart_us.unwrap_or(u64::MAX)))
             }
-            Some(Cause::Other(_)) => Some(us),
+            Some(Cause::LostData | Cause::Other(_)) => Some(us),
             None => restart_us.map(|_| us),
         };
         Ok(())
@@ -271,6 +271,10 @@ fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
         Some(Cause::Crash { .. }) => format!("Node {node} is killed by the crashServer command."),
         Some(Cause::Bomb { .. }) => {
             format!("A scripted crash kills node {node}.{}", unsent(&process.unsent))
+        }
+        Some(Cause::PowerCut { .. }) => format!("Node {node} loses power."),
+        Some(Cause::LostData) => {
+            format!("Node {node} exits, because its disk has lost fsynced data.")
         }
         Some(Cause::Other(status)) => format!("Node {node} {}.", ending(status)),
     }

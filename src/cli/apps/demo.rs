@@ -13,6 +13,7 @@ use crate::cli::common::volume;
 use crate::cli::node::local::commit::CommitArgs;
 use crate::storage::wal::CommitMode;
 use crate::tools::blocking::Blocking;
+use crate::tools::local::power::{Disks, SetupError};
 
 /// Run a demo in which nodes on this machine fail and recover.
 #[derive(clap::Args)]
@@ -78,8 +79,9 @@ struct KillArgs {
 /// loses power first, and then all nodes do. No acknowledged message may be lost. As a control, the
 /// demo then cuts the power to a cluster whose disks ignore fsync, which must lose messages.
 ///
-/// The demo does not need root, but it needs seccomp user notification (Linux 5.5 or later). Exits
-/// with status 69 if that is unavailable, and with status 70 after any other failure.
+/// The demo does not need root, but it needs seccomp user notification (Linux 5.5 or later), and
+/// access to its nodes' open files in /proc. Exits with status 69 if either is unavailable, and
+/// with status 70 after any other failure.
 #[derive(clap::Args)]
 struct PowerArgs {
     #[command(flatten)]
@@ -222,11 +224,8 @@ pub(crate) fn run(DemoCommand { play, commit }: DemoCommand) -> Result<(), Failu
 }
 
 fn run_power(options: &demo::Options, seed: u64) -> Result<(), Failure> {
-    let disks = power::Disks::attach().map_err(|error| match error {
-        power::SetupError::Unsupported(_) => Failure::new(Status::Unavailable, error)
-            .and("The demo did not run, so it shows nothing"),
-        power::SetupError::System(_) => Failure::new(Status::Internal, error),
-    })?;
+    let disks = Disks::attach(&options.program)
+        .map_err(|error| setup_failure(&error).and("The demo did not run, so it shows nothing"))?;
     wait_for(power::play(options, seed, &disks, &mut io::stdout()))?.map_err(|error| match error {
         demo::Error::System(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             Failure::system(&error)
@@ -234,6 +233,11 @@ fn run_power(options: &demo::Options, seed: u64) -> Result<(), Failure> {
         // Callers treat status 69 as a skip, so even a node that cannot restart must not cause it.
         error => Failure::new(Status::Internal, error),
     })
+}
+
+/// Returns the failure of a command that cannot attach its simulated disks.
+pub(super) fn setup_failure(error: &SetupError) -> Failure {
+    Failure::new(if error.is_unsupported() { Status::Unavailable } else { Status::Internal }, error)
 }
 
 /// Runs a demo on this thread, where it may spawn local tasks.

@@ -27,6 +27,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::text::invocation::PROGRAM;
 use crate::text::{self, terminal::harmless};
+use crate::tools::local::process;
 
 /// The variable that gives the master its `--replay`, whatever the file COMMAND says.
 const REPLAY_VARIABLE: &str = "INDELIBLE_REPLAY";
@@ -45,11 +46,10 @@ const OUTPUT_MARGIN_BYTES: usize = 1 << 20;
 /// directory has no such file. It warns about lines that the master would ignore, unless you pass
 /// `--log error`. After each case, it kills every process that the case started.
 ///
-/// Prints one line per case with the verdict (`pass`, `lines` or `FAIL`) and the elapsed time.
-/// `lines` means that the output has the expected set of lines, which the course's grader accepts:
-/// the order may differ, and `grade` reports how many repeated lines are missing or extra. A case
-/// fails immediately if its output exceeds twice the expected size plus 1 MiB. Exits with status 1
-/// if any case failed.
+/// Prints one line per case with the verdict (`pass`, `lines`, `skip` or `FAIL`) and the elapsed
+/// time. A case passes only if its output is exactly as expected, unless you pass --lenient. A case
+/// with trackDisks is skipped if this system cannot run that command. A case fails immediately if
+/// its output exceeds twice the expected size plus 1 MiB. Exits with status 1 if any case failed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -70,6 +70,10 @@ pub(crate) struct GradeArgs {
     #[arg(long, env = "INDELIBLE_ONLY", value_name = "TEXT")]
     #[arg(default_value = "", hide_default_value = true)]
     only: String,
+    /// Also accept output that has the expected set of lines, in any order and with any repeats, as
+    /// the course's grader does. Such cases get the verdict `lines`, and are counted separately
+    #[arg(long, env = "INDELIBLE_LENIENT")]
+    lenient: bool,
     /// Number of times to run each case
     #[arg(long, env = "INDELIBLE_TIMES", default_value_t = 1)]
     times: u32,
@@ -94,6 +98,15 @@ struct Case {
     expected: Vec<u8>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Pass,
+    /// The output has the expected set of lines, and `--lenient` accepts that.
+    Lines,
+    Skip,
+    Fail,
+}
+
 struct Outcome {
     answer: Vec<u8>,
     stderr: Vec<u8>,
@@ -115,8 +128,9 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     if let Some(folder) = &args.keep {
         fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
     }
+    let cannot_track = probe_disks(&cases)?;
     let is_over = AtomicBool::new(false);
-    let failed = thread::scope(|scope| {
+    let verdicts = thread::scope(|scope| {
         for _ in 0..args.busy {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
@@ -124,16 +138,59 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
                 }
             });
         }
-        let failed = run_all(args, command.trim(), &cases, page.as_ref());
+        let verdicts =
+            run_all(args, command.trim(), &cases, page.as_ref(), cannot_track.as_deref());
         is_over.store(true, Ordering::Relaxed);
-        failed
+        verdicts
     })
     .map_err(system)?;
-    let passed = cases.len() * args.times as usize - failed;
-    writeln!(io::stdout(), "{passed} passed, {failed} failed").map_err(system)?;
-    match failed {
+    writeln!(io::stdout(), "{}", summary(&verdicts)).map_err(system)?;
+    match count(&verdicts, Verdict::Fail) {
         0 => Ok(()),
         failed => Err(Failure::new(Status::Failed, counted(failed as u64, "case") + " failed")),
+    }
+}
+
+fn count(verdicts: &[Verdict], wanted: Verdict) -> usize {
+    verdicts.iter().filter(|verdict| **verdict == wanted).count()
+}
+
+fn summary(verdicts: &[Verdict]) -> String {
+    let (passed, failed) = (count(verdicts, Verdict::Pass), count(verdicts, Verdict::Fail));
+    let mut text = format!("{passed} passed, {failed} failed");
+    for (verdict, words) in [(Verdict::Lines, "accepted by --lenient"), (Verdict::Skip, "skipped")]
+    {
+        if let cases @ 1.. = count(verdicts, verdict) {
+            // Writing to a string cannot fail.
+            let _ = write!(text, ", {cases} {words}");
+        }
+    }
+    text
+}
+
+/// Returns why this system cannot run `trackDisks`, if a case needs that command. The exit status
+/// of the program under test is no evidence, because it is the same after the death of a server.
+fn probe_disks(cases: &[Case]) -> Result<Option<String>, Failure> {
+    if !cases.iter().any(Case::tracks_disks) {
+        return Ok(None);
+    }
+    // The probe needs its own process: a seccomp filter is permanent, and children inherit it.
+    let mut master = process::command(&super::program()?);
+    master.arg("master").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = master.spawn().and_then(|mut master| {
+        master.stdin.take().expect("a pipe").write_all(b"trackDisks")?;
+        master.wait_with_output()
+    });
+    let output = output.map_err(|error| Failure::system(&error))?;
+    let is_unsupported = output.status.code() == Some(Status::Unavailable as i32);
+    Ok(is_unsupported.then(|| harmless(output.stderr.trim_ascii())))
+}
+
+impl Case {
+    fn tracks_disks(&self) -> bool {
+        let mut checker = Checker::default();
+        self.input.split(|byte| *byte == b'\n').for_each(|line| drop(checker.check(line)));
+        checker.tracks_disks()
     }
 }
 
@@ -262,7 +319,7 @@ fn subfolder(dir: &Path, name: &str) -> Option<PathBuf> {
     entries(dir).ok()?.into_iter().rfind(|path| has_name(path) && path.is_dir())
 }
 
-/// Returns a warning for each line of a script that the master ignores.
+/// Returns a warning for each line of a script that the master ignores or rejects.
 fn warnings(script: &[u8]) -> Vec<String> {
     let mut checker = Checker::default();
     let lines = (1..).zip(script.split(|byte| *byte == b'\n'));
@@ -295,30 +352,44 @@ fn as_sent(file: &[u8]) -> Vec<u8> {
     lines.join(&b'\n')
 }
 
-/// Runs and reports all cases. Returns the number of failures.
+/// Runs and reports all cases. `cannot_track` is the reason to skip those with `trackDisks`.
 fn run_all(
     args: &GradeArgs,
     command: &str,
     cases: &[Case],
     page: Option<&RunPage>,
-) -> io::Result<usize> {
+    cannot_track: Option<&str>,
+) -> io::Result<Vec<Verdict>> {
     // The master runs in another folder.
     let mut page = page.map(|page| std::path::absolute(page.path())).transpose()?;
-    let mut failed = 0;
+    let mut verdicts = Vec::new();
     for time in 0..args.times {
         for case in cases {
+            if let Some(why) = cannot_track
+                && case.tracks_disks()
+            {
+                verdicts.push(Verdict::Skip);
+                writeln!(
+                    io::stdout(),
+                    "{}\n      {why}",
+                    headline(Verdict::Skip, Duration::ZERO, case)
+                )?;
+                continue;
+            }
             // The page of another run must not pass for the page of this case.
             remove_page(page.as_deref())?;
             let outcome = run_case(args.root(), command, case, *args.limit, page.as_deref())?;
             if let Some(folder) = &args.keep {
                 fs::write(folder.join(format!("{}.{time}.out", case.name)), &outcome.answer)?;
             }
-            let (passed, report) = report(case, &outcome);
-            failed += usize::from(!passed);
+            let (verdict, report) = report(case, &outcome, args.lenient);
+            verdicts.push(verdict);
             writeln!(io::stdout(), "{report}")?;
-            if !passed && let Some(page) = page.take() {
+            if verdict == Verdict::Fail
+                && let Some(page) = page.take()
+            {
                 if page.exists() {
-                    let fault = other_fault(outcome.end);
+                    let fault = other_fault(&outcome);
                     replay::add_failure(&page, &case.name, &case.expected, &outcome.answer, fault)?;
                 }
                 let line = match page.exists() {
@@ -332,12 +403,13 @@ fn run_all(
         }
     }
     remove_page(page.as_deref())?;
-    Ok(failed)
+    Ok(verdicts)
 }
 
-/// Returns why a case failed, assuming that its output is correct.
-fn other_fault(end: End) -> &'static str {
-    match end {
+/// Returns why a case failed, assuming that its output is correct apart from trailing whitespace.
+fn other_fault(outcome: &Outcome) -> &'static str {
+    match outcome.end {
+        End::Closed if outcome.stderr.is_empty() => "the whitespace at the end of a line differs",
         End::Closed => "the program wrote to standard error",
         End::TimedOut => "the program timed out",
         End::TooLong => "the program exceeded the output size limit",
@@ -351,17 +423,30 @@ fn remove_page(page: Option<&Path>) -> io::Result<()> {
     }
 }
 
-/// Returns whether a case has passed, and its report.
-fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
-    let matched = compare(&outcome.answer, &case.expected);
-    let is_quiet = outcome.stderr.is_empty();
-    let passed = outcome.end == End::Closed && is_quiet && matched != OutputMatch::Wrong;
-    let word = match (passed, matched) {
-        (true, OutputMatch::Equal) => "pass",
-        (true, _) => "lines",
-        (false, _) => "FAIL",
+fn headline(verdict: Verdict, took: Duration, case: &Case) -> String {
+    let word = match verdict {
+        Verdict::Pass => "pass",
+        Verdict::Lines => "lines",
+        Verdict::Skip => "skip",
+        Verdict::Fail => "FAIL",
     };
-    let mut report = format!("{word:5} {:7.3} s  {}", outcome.took.as_secs_f64(), case.name);
+    format!("{word:5} {:7.3} s  {}", took.as_secs_f64(), case.name)
+}
+
+/// Returns the verdict on a case, and its report.
+fn report(case: &Case, outcome: &Outcome, is_lenient: bool) -> (Verdict, String) {
+    let matched = match compare(&outcome.answer, &case.expected) {
+        OutputMatch::SameLines if !is_lenient => OutputMatch::Wrong,
+        matched => matched,
+    };
+    let is_quiet = outcome.stderr.is_empty();
+    let verdict = match matched {
+        _ if outcome.end != End::Closed || !is_quiet => Verdict::Fail,
+        OutputMatch::Equal => Verdict::Pass,
+        OutputMatch::SameLines => Verdict::Lines,
+        OutputMatch::Wrong => Verdict::Fail,
+    };
+    let mut report = headline(verdict, outcome.took, case);
     match outcome.end {
         End::Closed => (),
         End::TimedOut => {
@@ -382,7 +467,7 @@ fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
     if matched == OutputMatch::Wrong {
         report.push_str(&diff(&case.expected, &outcome.answer));
     }
-    (passed, report)
+    (verdict, report)
 }
 
 fn run_case(
@@ -534,8 +619,11 @@ mod tests {
         let loud = outcome(r"(printf '\033'; yes | head -c 1000000) >&2; echo a", b"", AMPLE);
         assert_eq!((loud.end, loud.answer.as_slice()), (End::Closed, &b"a\n"[..]));
         let case = Case { name: "case".to_owned(), input: Vec::new(), expected: Vec::new() };
-        let (passed, text) = report(&case, &loud);
-        assert!(!passed && text.len() < 20_000 && !text.contains('\x1b'), "{text}");
+        let (verdict, text) = report(&case, &loud, false);
+        assert!(
+            verdict == Verdict::Fail && text.len() < 20_000 && !text.contains('\x1b'),
+            "{text}"
+        );
     }
 
     /// Fails if `grade` waits without a limit for a program that has closed its output.
@@ -548,9 +636,13 @@ mod tests {
 
     #[test]
     fn a_failure_with_correct_output_has_one_cause() {
-        assert_eq!(other_fault(End::Closed), "the program wrote to standard error");
-        assert_eq!(other_fault(End::TimedOut), "the program timed out");
-        assert_eq!(other_fault(End::TooLong), "the program exceeded the output size limit");
+        let fault = |end, stderr: &[u8]| {
+            other_fault(&Outcome { answer: Vec::new(), stderr: stderr.to_vec(), took: AMPLE, end })
+        };
+        assert_eq!(fault(End::Closed, b"oh"), "the program wrote to standard error");
+        assert_eq!(fault(End::Closed, b""), "the whitespace at the end of a line differs");
+        assert_eq!(fault(End::TimedOut, b""), "the program timed out");
+        assert_eq!(fault(End::TooLong, b""), "the program exceeded the output size limit");
     }
 
     #[test]
@@ -561,15 +653,15 @@ mod tests {
             expected: expected.to_vec(),
         };
         let loud = outcome("echo a; echo oh >&2", b"", AMPLE);
-        let (passed, text) = report(&case(b"a\n"), &loud);
-        assert!(!passed && text.contains("standard error: oh"), "{text}");
+        let (verdict, text) = report(&case(b"a\n"), &loud, true);
+        assert!(verdict == Verdict::Fail && text.contains("standard error: oh"), "{text}");
         let slow = outcome("echo a; exec sleep 60", b"", Duration::from_secs(1));
-        let (passed, text) = report(&case(b"a\n"), &slow);
-        assert!(!passed && text.contains("timed out"), "{text}");
+        let (verdict, text) = report(&case(b"a\n"), &slow, true);
+        assert!(verdict == Verdict::Fail && text.contains("timed out"), "{text}");
         assert!(slow.took < Duration::from_secs(30), "the shell was killed");
         let fine = outcome("echo a", b"", AMPLE);
-        assert!(report(&case(b"a\n"), &fine).0);
-        let (passed, text) = report(&case(b"a\na\n"), &fine);
-        assert!(passed && text.contains("missing lines: 1 of 2"), "{text}");
+        assert_eq!(report(&case(b"a\n"), &fine, false).0, Verdict::Pass);
+        let (verdict, text) = report(&case(b"a\na\n"), &fine, true);
+        assert!(verdict == Verdict::Lines && text.contains("missing lines: 1 of 2"), "{text}");
     }
 }

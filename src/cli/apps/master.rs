@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::demo::PlaceArgs;
+use super::demo::{PlaceArgs, setup_failure};
 use super::program;
 use super::replay::RunPage;
 use crate::apps::master::{self, Script};
@@ -24,9 +24,11 @@ use crate::tools::local::journal::Journal;
 /// Run a test cluster on this machine, controlled by commands from a file or standard input.
 ///
 /// Each server and client is a separate process, and exits when the master does. Standard output
-/// contains only the lines that printChatLog prints, in the form `SLOT SENDER: text`. Unknown and
-/// invalid commands are ignored. On a terminal, or with `--log info`, each ignored line is reported
-/// on standard error with the reason. A message that is too long is always reported, and skipped.
+/// contains only the lines that printChatLog and printDisk print, in the form `SLOT SENDER: text`.
+/// Unknown and invalid commands are ignored. On a terminal, or with `--log info`, each ignored line
+/// is reported on standard error with the reason. A message that is too long is always reported,
+/// and skipped. The commands for durability experiments are never ignored: if one cannot be
+/// executed, the master exits with status 64, or with 69 if this system does not support it.
 ///
 /// If a server exits without the script asking for it, or the cluster rejects a message, the master
 /// reports the cause on standard error and exits with a nonzero status.
@@ -43,6 +45,15 @@ Commands:
   timeBombLeader N      make the leader crash after it sends N more Prepare or Accept messages
   skipSlots N           make the leader leave the next N slots empty
   printChatLog I        print the messages that client I has received
+
+Commands for durability experiments:
+  printDisk I           print the messages on the disk of the crashed server I, voted or decided
+  crashClient I         kill client I
+  restartClient I       start client I with an empty memory
+  trackDisks            before `start`: enable the next three commands (needs seccomp, Linux 5.5)
+  stallDisk I..         make these servers' fsync calls hang
+  ignoreFsync I..       make these servers' fsync calls succeed without storing anything
+  cutPower I..          kill these servers at once, and discard what they have not fsynced
 
 Examples:
   printf 'start 3 1\\nsendMessage 0 hello\\nallClear\\nprintChatLog 0\\n' | indelible master
@@ -120,6 +131,8 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
             Failure::new(Status::Usage, error)
         }
         master::Error::System(error) => Failure::system(&error),
+        master::Error::Script(_) => Failure::new(Status::Usage, error),
+        master::Error::Disks(error) => setup_failure(&error),
         master::Error::Client(_) | master::Error::Output(_) => {
             Failure::new(Status::Internal, error)
         }

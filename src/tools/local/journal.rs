@@ -75,6 +75,10 @@ pub(crate) enum Cause {
     Crash { step: usize },
     /// The node killed itself, as the step with this index had ordered.
     Bomb { step: usize },
+    /// The parent cut the node's power, at the step with this index.
+    PowerCut { step: usize },
+    /// The node exited because its disk had ignored fsync, and then lost power.
+    LostData,
     /// The parent had no part in it.
     Other(ExitStatus),
 }

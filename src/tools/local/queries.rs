@@ -35,9 +35,14 @@ impl LocalCluster {
     /// Asks all live nodes for their status concurrently. The answers are sorted by node, with
     /// `None` for a node that did not answer.
     pub async fn statuses(&mut self) -> Vec<Option<NodeStatus>> {
-        let mut asking = JoinSet::new();
         let alive = self.alive();
-        for node in &alive {
+        self.statuses_of(&alive).await
+    }
+
+    /// Like [`Self::statuses`], for these nodes.
+    pub(crate) async fn statuses_of(&mut self, nodes: &[NodeId]) -> Vec<Option<NodeStatus>> {
+        let mut asking = JoinSet::new();
+        for node in nodes {
             let (probe, ask) = (self.take_probe(*node), self.connect(*node));
             let node = *node;
             asking.spawn(async move {
@@ -57,7 +62,7 @@ impl LocalCluster {
                 answers[at] = Some(status);
             }
         }
-        alive.iter().map(|node| answers[usize::from(node.0)].take()).collect()
+        nodes.iter().map(|node| answers[usize::from(node.0)].take()).collect()
     }
 
     /// Asks a node for its status. Returns `None` if the node does not answer.
@@ -66,6 +71,15 @@ impl LocalCluster {
         let status = probe.status().await.ok()?;
         self.nodes[usize::from(node.0)].probe = Some(probe);
         Some(status)
+    }
+
+    /// Returns whether a node confirms that it has nothing left to write to its log.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn has_written_all(&mut self, node: NodeId) -> bool {
+        let Some(mut probe) = self.probe(node).await else { return false };
+        let Ok(has_pending_writes) = probe.has_pending_writes().await else { return false };
+        self.nodes[usize::from(node.0)].probe = Some(probe);
+        !has_pending_writes
     }
 
     /// Returns the current leader according to the live nodes.

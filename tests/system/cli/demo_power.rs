@@ -1,5 +1,8 @@
 //! Tests of `demo power`.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -16,6 +19,9 @@ use crate::support::{test_if, until};
 /// The exit status of a demo whose check has failed.
 const FAILED: i32 = 70;
 
+/// The ID of a user and a group without privileges.
+const NOBODY: u32 = 65534;
+
 pub(super) fn tests() -> Vec<Trial> {
     let name = |name| format!("cli::demo_power::{name}");
     let (seccomp, gcc) = (Need::SeccompListener, Need::Program("gcc"));
@@ -28,6 +34,12 @@ pub(super) fn tests() -> Vec<Trial> {
         }),
         need::test(&name("fails_if_fsync_does_nothing"), &[seccomp, gcc], without_fsync),
         need::test(&name("claims_nothing_where_it_cannot_run"), &[seccomp, gcc], unsupported),
+        Trial::test(name("names_a_low_open_file_limit"), few_files),
+        need::test(
+            &name("cannot_run_with_an_unreadable_binary"),
+            &[seccomp, Need::Root],
+            unreadable,
+        ),
         test_if(&name("no_node_outlives_the_demo"), &[seccomp], interrupted),
     ]
 }
@@ -69,20 +81,20 @@ fn story(flags: &str, log: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Returns a command that runs the demo under `seccomp_parent.c`, which is built in `folder`.
-fn under_filter(folder: &Path, mode: &str) -> Result<Command, Failed> {
+/// Returns a command that runs the program under `seccomp_parent.c`, which is built in `folder`.
+pub(crate) fn under_filter(folder: &Path, mode: &str, line: &str) -> Result<Command, Failed> {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/cli/seccomp_parent.c");
     let parent = folder.join("seccomp_parent");
     command("gcc", "-o").arg(&parent).arg(source).run()?.success()?;
-    let mut demo = command(parent, mode);
-    demo.args([*PROGRAM, "demo", "power", "--keep"]).current_dir(folder);
-    Ok(demo)
+    let mut program = command(parent, mode);
+    program.arg(*PROGRAM).args(line.split(' ')).current_dir(folder);
+    Ok(program)
 }
 
 /// Fails if the probe mistakes a disabled fsync for a system on which the demo cannot run.
 fn without_fsync() -> Result<(), Failed> {
     let folder = data()?;
-    let output = under_filter(folder.path(), "skip-fsync")?.run()?;
+    let output = under_filter(folder.path(), "skip-fsync", "demo power --keep")?.run()?;
     let output = output.fails(FAILED, "is unreadable after the power failure")?;
     assert!(output.out.contains("The power fails") && !output.out.contains("Summary"));
     Ok(())
@@ -90,11 +102,33 @@ fn without_fsync() -> Result<(), Failed> {
 
 fn unsupported() -> Result<(), Failed> {
     let folder = data()?;
-    let output = under_filter(folder.path(), "listen")?.run()?;
+    let output = under_filter(folder.path(), "listen", "demo power --keep")?.run()?;
     let output = output.fails(exit::UNAVAILABLE, "a parent process already uses seccomp")?;
     assert_eq!(output.out, "");
     assert!(!folder.path().join("data").exists(), "the demo has created a cluster");
     Ok(())
+}
+
+/// Fails if the demo runs out of descriptors midway, and blames a disk.
+fn few_files() -> Result<(), Failed> {
+    let folder = data()?;
+    let mut demo = command("sh", "-c");
+    demo.args(["ulimit -n 48; exec \"$0\" demo power", *PROGRAM]).current_dir(&folder);
+    demo.run()?.fails(FAILED, "the open file limit is 48").map(drop)
+}
+
+/// Fails if the probe inspects only the demo's own process.
+fn unreadable() -> Result<(), Failed> {
+    // An ordinary user may be unable to reach the build directory.
+    let folder = tempfile::tempdir_in("/tmp")?;
+    let binary = folder.path().join("indelible");
+    fs::copy(*PROGRAM, &binary)?;
+    for path in [folder.path(), &binary] {
+        fs::set_permissions(path, Permissions::from_mode(0o711))?;
+    }
+    let mut demo = command(&binary, "demo power");
+    let output = demo.uid(NOBODY).gid(NOBODY).current_dir(&folder).run()?;
+    output.fails(exit::UNAVAILABLE, "cannot inspect the open files").map(drop)
 }
 
 /// Fails if the demo's nodes keep running, or keep waiting for an answer to an fsync call.

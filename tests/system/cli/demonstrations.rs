@@ -18,7 +18,8 @@ use indelible::internals::tools::local::Ports;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::support::{Child, PROGRAM, Run, command, data, entries, test, until};
+use crate::support::need::Need;
+use crate::support::{Child, PROGRAM, Run, command, data, entries, test_if, until};
 
 const PAGE: &str = include_str!("../../../docs/demonstrations.md");
 const CHAT_PAGE: &str = include_str!("../../../docs/chat.md");
@@ -44,7 +45,11 @@ pub(crate) fn tests() -> Vec<Trial> {
     let introduction = sections.next().unwrap_or_default();
     let section = |text: &'static str| {
         let name = text.lines().next().unwrap_or_default().to_lowercase().replace(' ', "_");
-        test(&format!("cli::demonstrations::{name}"), async move || run(introduction, text).await)
+        let needs: &[Need] =
+            if text.contains("trackDisks") { &[Need::SeccompListener] } else { &[] };
+        test_if(&format!("cli::demonstrations::{name}"), needs, async move || {
+            run(introduction, text).await
+        })
     };
     let chat = CHAT_PAGE.trim_start_matches("# ").split("\n## ").take(1);
     let sections = sections.filter(|text| !text.contains(&format!("$ {POWER_DEMO}\n")));

@@ -5,7 +5,7 @@ mod advice;
 mod bad_input;
 mod bench;
 mod confirmation;
-mod demo_power;
+pub(crate) mod demo_power;
 mod demonstrations;
 mod demos;
 mod diagnosis;

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use super::terminal::Terminal;
 use crate::support::browser::Browser;
+use crate::support::need;
 use crate::support::need::Need::{self, Network, Program};
 use crate::support::{PROGRAM, Run, command, data, indelible, test_if, until};
 
@@ -19,15 +20,18 @@ const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
 /// The first line that the README shows of `demo power`.
 const POWER_DEMO_START: &str = "Step 2: cut the power";
 
-/// The test case that the README shows. To save time, the checkout has no other cases.
-const CASE: &str = "tests/cases/bomb_1_of_5";
+/// The test cases of the checkout. To save time, it has only one from each directory.
+const CASES: [&str; 2] = ["tests/cases/bomb_1_of_5", "tests/experiments/all_lose_power"];
+
+/// The command that starts the README's master script.
+const MASTER: &str = "$(cat COMMAND) <<END";
 
 pub(super) fn tests() -> Vec<Trial> {
     // The documented ports are fixed, so the test needs its own network.
     let needs =
         &[Network, Program("curl"), Program("make"), Need::Browser, Program("chromedriver")];
     vec![
-        Trial::test("cli::readme::the_master_script_runs", master),
+        need::test("cli::readme::the_master_script_runs", &[Need::SeccompListener], master),
         test_if("cli::readme::readme_and_tutorial_run_in_order", needs, journey),
     ]
 }
@@ -65,7 +69,7 @@ fn assert_shows(output: &str, shown: &str) {
 
 /// Fails if the README's script prints anything other than the documented output.
 fn master() -> Result<(), Failed> {
-    let text = text_after("$(cat COMMAND) <<END")?;
+    let text = text_after(MASTER)?;
     let (script, shown) = text.split_once("END\n").ok_or("the script has no end")?;
     let folder = data()?;
     assert_eq!(indelible("master").current_dir(&folder).run_with(script)?.success()?, shown);
@@ -78,10 +82,11 @@ struct Checkout(TempDir);
 impl Checkout {
     fn new() -> Result<Checkout, Failed> {
         let folder = data()?;
-        fs::create_dir_all(folder.path().join("tests/cases"))?;
-        let (script, solution) = (format!("{CASE}.test"), format!("{CASE}.sol"));
-        for name in ["Makefile", "Cargo.toml", "COMMAND", &script, &solution] {
-            fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(name), folder.path().join(name))?;
+        let cases = CASES.iter().flat_map(|case| [format!("{case}.test"), format!("{case}.sol")]);
+        for name in cases.chain(["Makefile", "Cargo.toml", "COMMAND"].map(String::from)) {
+            let copy = folder.path().join(&name);
+            fs::create_dir_all(copy.parent().ok_or("no parent")?)?;
+            fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(name), copy)?;
         }
         fs::create_dir_all(folder.path().join("target/release"))?;
         symlink(*PROGRAM, folder.path().join("target/release/indelible"))?;
@@ -179,6 +184,7 @@ fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {
         let shown = match line {
             // It needs its own build, and runs for minutes.
             "cargo bench" => continue,
+            MASTER | "make cases" if !Need::SeccompListener.is_met() => continue,
             "make demo" if !Need::SeccompListener.is_met() => {
                 shown.split_once(POWER_DEMO_START).ok_or("the README lacks `demo power`")?.0
             }

@@ -1,33 +1,38 @@
-//! Runs every scenario in `tests/cases` as a grader would: it feeds the input and compares the
-//! output byte by byte. `make cases` holds them to the time limit of a grader.
+//! Runs every scenario in `tests/cases` and `tests/experiments` as a grader would: it feeds the
+//! input and compares the output byte by byte. `make cases` holds them to the grader's time limit.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{entries, master, scale};
+use crate::support::master::Master;
+use crate::support::need::{self, Need};
+use crate::support::{data, entries, master, scale};
 
 /// The minimum number of cases. A smaller number means that the folder was not found.
 const CASES_MIN: usize = 45;
 
 /// Returns one test for each case, and one that counts the cases.
 pub(crate) fn tests() -> Vec<Trial> {
-    let cases = cases();
-    let count = cases.len();
+    let (cases, experiments) = (scripts("tests/cases"), scripts("tests/experiments"));
+    let (count, has_experiments) = (cases.len(), !experiments.is_empty());
     let counted = Trial::test("master::cases::are_there", move || {
         assert!(count >= CASES_MIN, "only {count} cases");
+        assert!(has_experiments);
         Ok(())
     });
-    let each = cases.into_iter().map(|path| {
-        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Trial::test(format!("master::cases::{name}"), move || check(&path))
+    let name =
+        |path: &Path| format!("master::cases::{}", path.file_stem().unwrap_or_default().display());
+    let cases = cases.into_iter().map(|path| Trial::test(name(&path), move || check(&path)));
+    let experiments = experiments.into_iter().map(|path| {
+        need::test(&name(&path), &[Need::SeccompListener], move || check_experiment(&path))
     });
-    std::iter::once(counted).chain(each).collect()
+    std::iter::once(counted).chain(cases).chain(experiments).collect()
 }
 
-fn cases() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
+fn scripts(folder: &str) -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut found = entries(&folder).unwrap_or_default();
     found.retain(|path| path.extension().is_some_and(|e| e == "test"));
     found.sort();
@@ -46,6 +51,20 @@ fn check(path: &Path) -> Result<(), Failed> {
     let input = input.strip_suffix(b"\n").unwrap_or(&input);
     let answer = master::script(input, timeout())?.output;
     if answer == wanted { Ok(()) } else { Err(difference(&wanted, &answer).into()) }
+}
+
+/// Runs an experiment in both commit modes.
+fn check_experiment(path: &Path) -> Result<(), Failed> {
+    let (input, wanted) = (std::fs::read(path)?, std::fs::read(path.with_extension("sol"))?);
+    for mode in ["sled", "tail"] {
+        let data = data()?;
+        let master = Master::start_with(data.path(), &["--commit", mode])?;
+        let answer = master.finish(&input, timeout())?.cleanly()?.output;
+        if answer != wanted {
+            return Err(format!("in {mode} mode, {}", difference(&wanted, &answer)).into());
+        }
+    }
+    Ok(())
 }
 
 /// Describes the first line that differs.

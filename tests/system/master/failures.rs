@@ -33,7 +33,7 @@ pub(super) fn tests() -> Vec<Trial> {
 }
 
 /// Checks that the master has failed with this status, and with one line that has all these texts.
-fn check_failure(finished: &Finished, status: i32, texts: &[&str]) {
+pub(super) fn check_failure(finished: &Finished, status: i32, texts: &[&str]) {
     let errors = String::from_utf8_lossy(&finished.errors);
     assert_eq!((finished.status.code(), errors.lines().count()), (Some(status), 1), "{errors}");
     assert!(texts.iter().all(|text| errors.contains(text)), "{texts:?} in {errors}");

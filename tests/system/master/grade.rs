@@ -18,6 +18,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("master::grade::ctrl_c_reaches_a_case_as_sigint", interrupted),
         Trial::test("master::grade::a_case_can_set_terminal_modes", terminal_modes),
         Trial::test("master::grade::log_level_hides_script_warnings", script_warnings),
+        Trial::test("master::grade::only_lenient_accepts_reordered_lines", lenient),
     ]
 }
 
@@ -98,6 +99,16 @@ fn script_warnings() -> Result<(), Failed> {
         ""
     );
     Ok(())
+}
+
+/// Fails if a log that is printed backward passes, or counts as passed with `--lenient`.
+fn lenient() -> Result<(), Failed> {
+    let folder = submission("echo b; echo a")?;
+    fs::write(folder.path().join("a.sol"), "a\nb\n")?;
+    let grade = |line| indelible(line).current_dir(&folder).run();
+    grade("grade a.test --limit 60s")?.prints(1, "0 passed, 1 failed\n")?;
+    let summary = "0 passed, 0 failed, 1 accepted by --lenient\n";
+    grade("grade a.test --limit 60s --lenient")?.prints(0, summary).map(drop)
 }
 
 /// Waits for the end of a detached process. Then leaves a daemon behind, whose child is `server`.

@@ -2,6 +2,7 @@
 
 mod cases;
 mod commit;
+mod experiments;
 mod failures;
 mod grade;
 mod process;
@@ -14,6 +15,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         cases::tests(),
         commit::tests(),
+        experiments::tests(),
         failures::tests(),
         grade::tests(),
         process::tests(),

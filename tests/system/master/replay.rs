@@ -25,7 +25,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     ]
 }
 
-fn check_page(path: &Path, texts: &[&str]) -> Result<(), Failed> {
+pub(super) fn check_page(path: &Path, texts: &[&str]) -> Result<(), Failed> {
     let page = fs::read_to_string(path)?;
     match texts.iter().find(|text| !page.contains(**text)) {
         Some(text) => Err(format!("the page lacks {text:?}:\n{page}").into()),

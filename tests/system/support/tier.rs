@@ -2,7 +2,7 @@
 //!
 //! All other system tests run in the full tier, or when they are selected by name. A test belongs
 //! in the quick tier only if its result does not depend on the machine's speed, and if it needs
-//! nothing but the tools that build the project. The tests of `demo power` also need a feature of
+//! nothing but the tools that build the project. The tests of power failures also need a feature of
 //! the kernel, and are skipped in a sandbox that lacks it.
 
 use libtest_mimic::{Arguments, Failed, Trial};

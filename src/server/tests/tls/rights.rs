@@ -78,6 +78,7 @@ fn needed_right(request: &ToNode) -> Right {
         | ToNode::Members { .. }
         | ToNode::Clocks { .. }
         | ToNode::RetentionHold { .. }
+        | ToNode::PendingWrites { .. }
         | ToNode::Alerts { .. } => Right::Plain,
         ToNode::Order { .. }
         | ToNode::Handover { .. }
@@ -110,6 +111,7 @@ fn requests(client: ClientId, slot: Slot) -> Vec<ToNode> {
         ToNode::Clocks { id },
         ToNode::RetentionHold { id },
         ToNode::Alerts { id },
+        ToNode::PendingWrites { id },
         ToNode::Order { id, order: Order::Heal },
         ToNode::Handover { id, to: None },
         ToNode::Change { id, seen: 0, change: Change::Remove(NodeId(9)) },

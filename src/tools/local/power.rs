@@ -1,35 +1,63 @@
-//! The disks of the power demo, which hold only what has been fsynced.
+//! Disks that hold only what has been fsynced, for the power failures of a demo or a script.
 //!
 //! The nodes write to real files, and know nothing of this module. A thread intercepts each of
 //! their fsync calls, copies the file, and then lets the call continue. The copies are what the
 //! disks hold. After a power failure, each file of a store is set back to its copy. Directory
 //! entries stay as they are.
 
+mod seccomp;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::seccomp::{self, Call, Listener, Resumed};
+use self::seccomp::{Call, Listener, Resumed};
+use super::process;
+use crate::net::limits::raise_file_limit;
 use crate::storage::disk::sync;
 
 /// The file of a store that holds the node's process ID, which is no data.
 const LOCK_FILE: &str = "lock";
 
-/// The reason why the demo cannot start.
+/// The lowest usable limit on open files. The disks keep every fsynced file open, and sled panics
+/// if it runs out of descriptors.
+const OPEN_FILES_MIN: u64 = 256;
+
+/// The reason why the disks cannot be attached.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetupError {
     /// The kernel, a sandbox or an emulator prevents the interception.
     #[error("cannot intercept fsync calls on this system: {}", explain(.0))]
     Unsupported(io::Error),
+    /// This process may not look at the open files of its children.
+    #[error(
+        "cannot inspect the open files of child processes in /proc: {0}. Check that /proc is \
+         mounted, and that the binary is readable"
+    )]
+    CannotInspect(io::Error),
+    /// The limit on open files has this value, and cannot be raised.
+    #[error(
+        "the open file limit is {0}, but simulated disks need at least {OPEN_FILES_MIN}; raise it \
+         with `ulimit -n`"
+    )]
+    FileLimit(u64),
     /// A failure that says nothing about this system's support, such as a lack of threads.
     #[error("cannot set up the disks: {0}")]
     System(#[from] io::Error),
+}
+
+impl SetupError {
+    /// Whether this system cannot run the disks at all, so that a caller may skip its experiment.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        matches!(self, SetupError::Unsupported(_) | SetupError::CannotInspect(_))
+    }
 }
 
 fn explain(error: &io::Error) -> String {
@@ -37,36 +65,45 @@ fn explain(error: &io::Error) -> String {
         return "a parent process already uses seccomp user notification".to_owned();
     }
     format!(
-        "{error}. The demo needs /proc and seccomp user notification (Linux 5.5 or later), which \
-         some sandboxes and emulators lack"
+        "{error}. Simulated disks need /proc and seccomp user notification (Linux 5.5 or later), \
+         which some sandboxes and emulators lack"
     )
 }
 
 /// The disks under the thread that has called [`Disks::attach`], and under all that it starts.
+#[derive(Debug)]
 pub(crate) struct Disks {
     state: Arc<Mutex<State>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct State {
     /// The copies are not kept by path, because a file can be fsynced and then renamed.
     copies: BTreeMap<Inode, DurableCopy>,
-    /// The stores whose fsync calls get no answer.
-    stalled: Vec<PathBuf>,
-    /// Whether a call has been left unanswered since the stall began.
-    has_waiting_call: bool,
-    ignores_syncs: bool,
-    /// The error that has stopped the answering thread.
+    /// The faults of each store since its last power failure.
+    faults: BTreeMap<PathBuf, Faults>,
+    /// The first error of the answering thread, after which the copies are incomplete.
     failure: Option<io::Error>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The injected faults of one store's disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Faults {
+    /// Whether fsync calls get no answer.
+    pub(crate) is_stalled: bool,
+    /// Whether a call has been left unanswered since the stall began.
+    pub(crate) has_waiting_call: bool,
+    pub(crate) ignores_syncs: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Inode {
     device: u64,
     number: u64,
 }
 
 /// The contents of a file at its last fsync.
+#[derive(Debug)]
 struct DurableCopy {
     /// Kept open, so that the file system cannot give the inode's number to a different file.
     file: File,
@@ -75,16 +112,21 @@ struct DurableCopy {
 
 /// The unsynced data that a store has lost in a power failure.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct LostData {
-    pub(super) bytes: u64,
+pub(crate) struct LostData {
+    pub(crate) bytes: u64,
     /// The affected files, relative to the store.
-    pub(super) files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
 }
 
 impl Disks {
     /// Intercepts all later fsync calls of this thread, and of the threads and processes that it
-    /// starts. This lasts until the process exits, and works only once.
-    pub(crate) fn attach() -> Result<Disks, SetupError> {
+    /// starts. This lasts until the process exits, and works only once. `program` is the path of
+    /// this crate's binary.
+    pub(crate) fn attach(program: &Path) -> Result<Disks, SetupError> {
+        let file_limit = raise_file_limit();
+        if file_limit < OPEN_FILES_MIN {
+            return Err(SetupError::FileLimit(file_limit));
+        }
         let disks = Disks { state: Arc::default() };
         let state = Arc::clone(&disks.state);
         let (sender, receiver) = mpsc::channel();
@@ -97,58 +139,83 @@ impl Disks {
         let listener = seccomp::intercept_syncs().map_err(SetupError::Unsupported)?;
         sender.send(listener).map_err(|_| io::Error::other("the thread has exited"))?;
         disks.probe()?;
+        probe_child(program)?;
         Ok(disks)
     }
 
     /// Makes one call, because a kernel before 5.5 accepts the filter but cannot resume a call.
     ///
     /// A call that succeeds without being intercepted passes the probe. Something has then disabled
-    /// fsync, and the demo must report the resulting loss instead of being skipped.
+    /// fsync, and the caller must report the resulting loss instead of skipping its experiment.
     fn probe(&self) -> Result<(), SetupError> {
         let file = memfd_create("probe", MemfdFlags::CLOEXEC).map_err(io::Error::from)?;
         let synced = sync::data(&File::from(file));
-        match self.take_failure() {
+        match lock(&self.state).failure.take() {
             Some(error) => Err(SetupError::Unsupported(error)),
             None => Ok(synced?),
         }
     }
 
-    /// Returns the error that has stopped the disks, after which every fsync fails.
-    pub(super) fn take_failure(&self) -> Option<io::Error> {
-        lock(&self.state).failure.take()
+    /// Fails if an fsync call was missed, so that a power failure would lose too much.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        match &lock(&self.state).failure {
+            Some(error) => {
+                Err(io::Error::other(format!("cannot intercept an fsync call: {error}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the faults of a store's disk.
+    pub(crate) fn faults(&self, store: &Path) -> Faults {
+        lock(&self.state).faults.get(store).copied().unwrap_or_default()
     }
 
     /// Leaves all further fsync calls in these stores unanswered, until [`Disks::roll_back`].
-    pub(super) fn stall(&self, stores: Vec<PathBuf>) {
+    pub(crate) fn stall(&self, stores: impl IntoIterator<Item = PathBuf>) {
         let mut state = lock(&self.state);
-        state.stalled = stores;
-        state.has_waiting_call = false;
+        for store in stores {
+            state.faults.entry(store).or_default().is_stalled = true;
+        }
     }
 
-    /// Returns whether a node waits for a stalled disk.
-    pub(super) fn has_waiting_call(&self) -> bool {
-        lock(&self.state).has_waiting_call
-    }
-
-    /// Makes all further fsync calls succeed without making anything durable.
-    pub(super) fn ignore_syncs(&self) {
-        lock(&self.state).ignores_syncs = true;
+    /// Makes all further fsync calls in these stores succeed without making anything durable, until
+    /// [`Disks::roll_back`].
+    pub(crate) fn ignore_syncs(&self, stores: impl IntoIterator<Item = PathBuf>) {
+        let mut state = lock(&self.state);
+        for store in stores {
+            state.faults.entry(store).or_default().ignores_syncs = true;
+        }
     }
 
     /// Sets each file in the store of a dead node back to its last fsync, and ends the store's
-    /// stall. A file that was never fsynced becomes empty.
-    pub(super) fn roll_back(&self, store: &Path) -> io::Result<LostData> {
+    /// faults. A file that was never fsynced becomes empty.
+    pub(crate) fn roll_back(&self, store: &Path) -> io::Result<LostData> {
+        self.check()?;
         let mut state = lock(&self.state);
-        state.stalled.retain(|stalled| stalled != store);
+        state.faults.remove(store);
         state.roll_back(store)
     }
+}
+
+/// Checks that this process may see the open files of a child. A process may always see its own,
+/// but not those of a child whose binary is unreadable.
+fn probe_child(program: &Path) -> Result<(), SetupError> {
+    // A master does nothing until it gets a command.
+    let mut command = process::command(program);
+    command.arg("master").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn()?;
+    let input = fs::read_link(format!("/proc/{}/fd/0", child.id()));
+    child.kill()?;
+    child.wait()?;
+    input.map(drop).map_err(SetupError::CannotInspect)
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Answers calls until an error occurs. The caller then drops the listener, so that no call hangs.
+/// Answers calls until the listener fails. The caller then drops it, so that no call hangs.
 fn answer_calls(listener: &Listener, state: &Mutex<State>) {
     loop {
         let call = listener.receive();
@@ -163,22 +230,25 @@ fn answer_calls(listener: &Listener, state: &Mutex<State>) {
 
 impl State {
     fn on_call(&mut self, listener: &Listener, call: &Call) -> io::Result<()> {
-        if self.is_stalled(&call.file) {
-            self.has_waiting_call = true;
-            return Ok(());
+        let path = fs::read_link(&call.file).unwrap_or_default();
+        let faults = self.faults.iter_mut().find(|(store, _)| path.starts_with(store));
+        let copied = match faults {
+            Some((_, faults)) if faults.is_stalled => {
+                faults.has_waiting_call = true;
+                return Ok(());
+            }
+            Some((_, faults)) if faults.ignores_syncs => Ok(()),
+            // The copy comes first. Afterwards, it could include what the caller has written since.
+            Some(_) | None => self.copy(&call.file),
+        };
+        // The files of a killed process cannot be opened through `/proc`.
+        if listener.resume(call)? == Resumed::Yes
+            && let Err(error) = copied
+        {
+            // Later calls are still answered. If they failed, the nodes would blame their disks.
+            self.failure.get_or_insert(error);
         }
-        // The copy comes first. Afterwards, it could include what the caller has written since.
-        let copied = if self.ignores_syncs { Ok(()) } else { self.copy(&call.file) };
-        match listener.resume(call)? {
-            Resumed::Yes => copied,
-            // The files of a killed process cannot be opened through `/proc`.
-            Resumed::CallerGone => Ok(()),
-        }
-    }
-
-    fn is_stalled(&self, link: &Path) -> bool {
-        fs::read_link(link)
-            .is_ok_and(|path| self.stalled.iter().any(|store| path.starts_with(store)))
+        Ok(())
     }
 
     /// Records the current contents of a file as durable.

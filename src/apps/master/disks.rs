@@ -1,0 +1,135 @@
+//! The servers' disks in an experiment: injects their faults, reads them, and waits for them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::parse::DiskFault;
+use crate::paxos::NodeId;
+use crate::services::chat::Message;
+use crate::tools::local::power::Disks;
+use crate::tools::local::{LocalCluster, Verdict, idle, process};
+
+/// The exit status of a node that finds its store corrupted or rolled back.
+const STORE_FAILURE: i32 = 74;
+
+/// The time for which a poll waits for a node with a stalled disk. Such a node soon falls silent.
+const STALLED_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The disks of a script with `trackDisks`.
+#[derive(Debug)]
+pub(super) struct TrackedDisks {
+    disks: Disks,
+    /// The servers that have lost power while their disks ignored fsync.
+    with_lost_data: BTreeSet<NodeId>,
+}
+
+impl TrackedDisks {
+    pub(super) fn new(disks: Disks) -> TrackedDisks {
+        TrackedDisks { disks, with_lost_data: BTreeSet::new() }
+    }
+
+    /// Fails if the disks have missed an fsync call.
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.disks.check()
+    }
+
+    pub(super) fn is_stalled(&self, cluster: &LocalCluster, node: NodeId) -> bool {
+        self.disks.faults(&cluster.store(node)).is_stalled
+    }
+
+    /// Returns whether a disk has lost power after it had ignored fsync.
+    pub(super) fn has_lost_data(&self) -> bool {
+        !self.with_lost_data.is_empty()
+    }
+
+    /// Returns whether a server has exited because its disk has lost fsynced data.
+    pub(super) fn has_refused(&self, cluster: &mut LocalCluster, node: NodeId) -> bool {
+        let code = cluster.ended(node).and_then(|status| status.code());
+        self.with_lost_data.contains(&node) && code == Some(STORE_FAILURE)
+    }
+
+    /// Injects a fault. It is in effect on return.
+    pub(super) fn inject(
+        &mut self,
+        cluster: &mut LocalCluster,
+        fault: DiskFault,
+        nodes: &[NodeId],
+    ) -> io::Result<()> {
+        let stores = nodes.iter().map(|node| cluster.store(*node));
+        match fault {
+            DiskFault::Stall => self.disks.stall(stores),
+            DiskFault::IgnoreFsync => self.disks.ignore_syncs(stores),
+            DiskFault::CutPower => {
+                // Signals arrive one by one. No victim may fsync its reaction to the first death.
+                self.disks.stall(stores);
+                cluster.kill_all(nodes);
+                for node in nodes {
+                    let store = cluster.store(*node);
+                    if self.disks.faults(&store).ignores_syncs {
+                        self.with_lost_data.insert(*node);
+                    }
+                    self.disks.roll_back(&store)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the live servers, except for those that are stuck in a commit on a stalled disk.
+    ///
+    /// A stalled disk alone does not exclude a server, which may lead for as long as it has nothing
+    /// to commit. Neither does a waiting fsync call, which may come from a background thread.
+    pub(super) async fn working_servers(&self, cluster: &mut LocalCluster) -> Vec<NodeId> {
+        let mut working = Vec::new();
+        for node in cluster.alive() {
+            if !self.disks.faults(&cluster.store(node)).has_waiting_call
+                || timeout(STALLED_TIMEOUT, cluster.has_written_all(node)).await == Ok(true)
+            {
+                working.push(node);
+            }
+        }
+        working
+    }
+}
+
+/// Checks whether the working servers are idle, and have nothing left to write.
+pub(super) async fn check_idle(cluster: &mut LocalCluster, working: &[NodeId]) -> Verdict {
+    let answers = cluster.statuses_of(working).await;
+    // A leader without a majority decides nothing, but its proposals still reach some disks.
+    if working.len() < cluster.cluster().quorum()
+        && answers.iter().flatten().any(|answer| answer.leader.is_some())
+    {
+        return Verdict::Busy("the leader has not given up yet");
+    }
+    let verdict = idle::check_idle(cluster.cluster().members(), &answers);
+    if let Verdict::Idle(_) = verdict {
+        for node in working {
+            if !cluster.has_written_all(*node).await {
+                return Verdict::Busy("a node has pending writes");
+            }
+        }
+    }
+    verdict
+}
+
+/// Returns the decided and accepted messages in the store of a dead server, as a client prints
+/// them. The error is the reason why `inspect` cannot read the store.
+pub(super) fn read_messages(program: &Path, store: &Path) -> Result<Vec<u8>, String> {
+    let output = process::command(program).arg("inspect").arg(store).arg("--held").output();
+    let output = output.map_err(|error| format!("cannot run `inspect`: {error}"))?;
+    if !output.status.success() {
+        let why = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("the store is unreadable: {}", why.trim()));
+    }
+    let mut lines = Vec::new();
+    // `inspect` escapes some bytes, whereas a client prints them all as they are.
+    for (slot, message) in output.stdout.split(|byte| *byte == b'\n').filter_map(Message::read) {
+        lines.extend(message.line(slot));
+        lines.push(b'\n');
+    }
+    Ok(lines)
+}

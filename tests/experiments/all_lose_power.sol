@@ -1,0 +1,3 @@
+0 0: one
+1 0: two
+2 0: three

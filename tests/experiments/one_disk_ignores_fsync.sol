@@ -1,0 +1,3 @@
+0 0: before the fault
+0 0: before the fault
+1 0: after the fault

@@ -1,0 +1,130 @@
+//! Tests of the master's commands for durability experiments. `cases` runs `tests/experiments`.
+
+use std::fs;
+
+use libtest_mimic::{Failed, Trial};
+
+use super::failures::check_failure;
+use super::replay::check_page;
+use crate::cli::demo_power::under_filter;
+use crate::support::master::{self, Master};
+use crate::support::need::{self, Need};
+use crate::support::{Run, TIMEOUT, data, exit, indelible};
+
+/// The start of a script, after which every disk holds the message `a`.
+const TRACKED: &str = "trackDisks\nstart 3 1\nsendMessage 0 a\nallClear\n";
+
+pub(super) fn tests() -> Vec<Trial> {
+    let name = |name| format!("master::experiments::{name}");
+    let (seccomp, gcc) = (Need::SeccompListener, Need::Program("gcc"));
+    vec![
+        Trial::test(name("disks_and_clients_need_no_tracking"), untracked),
+        need::test(&name("an_impossible_command_is_an_error"), &[seccomp], impossible),
+        need::test(&name("all_clear_returns_while_disks_are_stalled"), &[seccomp], stalled),
+        need::test(&name("a_refusal_after_lost_data_is_a_scripted_crash"), &[seccomp], refusal),
+        need::test(&name("a_client_that_outlives_lost_data_is_reported"), &[seccomp], outlived),
+        need::test(&name("grade_skips_only_what_cannot_run"), &[seccomp, gcc], unsupported),
+    ]
+}
+
+/// Fails if `printDisk` escapes a message, or if a restarted client has a different name.
+fn untracked() -> Result<(), Failed> {
+    let script = b"start 1 1\nsendMessage 0 \\n\t\xff\nallClear\ncrashClient 0\nallClear\n\
+        restartClient 0\nsendMessage 0\nallClear\nprintChatLog 0\ncrashServer 0\nprintDisk 0";
+    assert_eq!(master::script(script, TIMEOUT)?.output, b"0 0: \\n\t\xff\n1 0: \n".repeat(2));
+    Ok(())
+}
+
+/// Fails if one of these lines is ignored.
+fn impossible() -> Result<(), Failed> {
+    let stalled = "trackDisks\nstart 1 0\nstallDisk 0\n";
+    let cases = [
+        ("", "cutPower", "expected `cutPower SERVER...`"),
+        ("start 1 0\n", "cutPower 0", "requires `trackDisks`"),
+        ("start 1 0\n", "printDisk 0", "the server is running"),
+        ("start 1 1\n", "restartClient 0", "already running"),
+        ("start 1 1\ncrashClient 0\n", "crashClient 0", "already down"),
+        ("start 1 1\ncrashClient 0\n", "printChatLog 0", "the client is down"),
+        (stalled, "ignoreFsync 0", "a stalled disk"),
+        (&format!("{stalled}crashServer 0\n"), "restartServer 0", "disk is stalled"),
+    ];
+    for (before, line, reason) in cases {
+        let data = data()?;
+        let script = format!("{before}{line}");
+        let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?;
+        let place = format!("line {}: cannot execute \"{line}\"", script.lines().count());
+        check_failure(&finished, exit::USAGE, &[&place, reason]);
+    }
+    Ok(())
+}
+
+/// Fails if `allClear` hangs, or returns before the working disks have all that they can get.
+fn stalled() -> Result<(), Failed> {
+    let both = "0 0: a\n1 0: b\n";
+    let cases = [
+        // Idle servers never notice the stall.
+        ("stallDisk 0 1 2\nallClear\nprintChatLog 0", "0 0: a\n"),
+        ("stallDisk 0\nsendMessage 0 b\nallClear\nprintChatLog 0", both),
+        ("stallDisk 0 1\nsendMessage 0 b\nallClear\ncutPower 2\nprintDisk 2", both),
+        (
+            "stallDisk 2\nsendMessage 0 b\nallClear\ncrashServer 2\ncutPower 2\nprintDisk 2",
+            "0 0: a\n",
+        ),
+    ];
+    for (rest, expected) in cases {
+        let output = master::script(format!("{TRACKED}{rest}").as_bytes(), TIMEOUT)?.output;
+        assert_eq!(String::from_utf8(output)?, expected, "{rest}");
+    }
+    Ok(())
+}
+
+/// Fails if the exit of a rolled-back server ends the run, or if the replay omits a fault.
+fn refusal() -> Result<(), Failed> {
+    let data = data()?;
+    let page = data.path().join("run.html");
+    let script = format!(
+        "{TRACKED}ignoreFsync 2\nsendMessage 0 b\nallClear\ncutPower 2\nprintDisk 2\n\
+         restartServer 2\nallClear\nstallDisk 1\nprintChatLog 0"
+    );
+    let master = Master::start_with(data.path(), &["--replay", &page.to_string_lossy()])?;
+    let finished = master.finish(script.as_bytes(), TIMEOUT)?.cleanly()?;
+    assert_eq!(finished.output, b"0 0: a\n0 0: a\n1 0: b\n");
+    let texts = [
+        "The disk of node 2 now ignores fsync.",
+        "Node 2 loses power.",
+        "The disk of node 2 holds these messages",
+        "Node 2 exits, because its disk has lost",
+        "The disk of node 1 stalls",
+    ];
+    check_page(&page, &texts)
+}
+
+/// Fails if `allClear` waits forever for a message whose predecessor the cluster has lost.
+fn outlived() -> Result<(), Failed> {
+    let script = "trackDisks\nstart 1 1\nsendMessage 0 a\nallClear\nignoreFsync 0\nsendMessage 0 b\n\
+        allClear\ncutPower 0\nrestartServer 0\nsendMessage 0 c\nallClear";
+    let data = data()?;
+    let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?;
+    check_failure(&finished, exit::USAGE, &["line 11", "does not accept the messages of client 0"]);
+    Ok(())
+}
+
+/// Fails if `grade` takes status 69 for a skip, or skips a case that has no `trackDisks`.
+fn unsupported() -> Result<(), Failed> {
+    let folder = data()?;
+    let files = [
+        ("COMMAND", "exit 69"),
+        ("a.test", "trackDisks"),
+        ("b.test", "# trackDisks"),
+        ("a.sol", "a"),
+        ("b.sol", "b"),
+    ];
+    for (name, text) in files {
+        fs::write(folder.path().join(name), text)?;
+    }
+    let without_seccomp = |line| under_filter(folder.path(), "listen", line)?.run();
+    without_seccomp("master a.test")?.fails(exit::UNAVAILABLE, "already uses seccomp")?;
+    without_seccomp("grade .")?.prints(1, "0 passed, 1 failed, 1 skipped\n")?;
+    indelible("grade .").current_dir(&folder).run()?.prints(1, "0 passed, 2 failed\n")?;
+    Ok(())
+}
