@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+
+use crate::paxos::ClientId;
+
 /// A service's authorization check for a command. Returns the reason if the command is denied.
 pub type Guard = fn(&Caller<'_>, &[u8]) -> Result<(), String>;
 
@@ -50,4 +54,17 @@ impl Caller<'_> {
         let name = String::from_utf8_lossy(name);
         self.must_be_admin_to(&format!("speak under another name, such as {name:?}"))
     }
+}
+
+/// Whether a session belongs to the certificate with this name.
+pub(crate) fn owns(name: &str, session: ClientId) -> bool {
+    (session.0 >> 64) as u64 == session_prefix(name)
+}
+
+/// Returns the upper half of every session ID of the certificate with this name.
+pub(crate) fn session_prefix(name: &str) -> u64 {
+    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a suite of TLS 1.3");
+    let hash = suite.common.hash_provider.hash(name.as_bytes());
+    let first: [u8; 8] = hash.as_ref()[..8].try_into().expect("a hash has 32 bytes");
+    u64::from_be_bytes(first)
 }

@@ -312,7 +312,7 @@ impl From<server::Error<wal::Error>> for Failure {
             server::Error::Listen(listener::Error::Unprotected(address)) => Failure::new(
                 Status::Config,
                 format!(
-                    "refusing to listen on {address} without TLS; pass --certs DIR, or on a \
+                    "cannot listen on {address} without TLS; pass --certs DIR, or on a \
                      trusted network, pass --tls off"
                 ),
             ),

@@ -27,7 +27,7 @@ pub(super) fn check(own: &Own<'_>, args: &RunArgs) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    let line = format!("refusing to start without TLS: {cause}. {}", remedies(own, selection));
+    let line = format!("cannot start without TLS: {cause}. {}", remedies(own, selection));
     Err(Failure::new(Status::Config, line))
 }
 

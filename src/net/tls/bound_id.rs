@@ -3,10 +3,9 @@
 //! A node refuses a client whose id lacks this binding. Only a [`BoundId`] makes the hello of a
 //! client, so no caller can forget it.
 
-use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
-
 use super::{Tls, installed};
 use crate::paxos::ClientId;
+use crate::rsm::caller::session_prefix;
 use crate::wire::hello::{Caller, Hello};
 
 /// A client id that nodes accept. With a certificate, its upper half is a hash of the client's
@@ -18,7 +17,7 @@ impl BoundId {
     /// Binds an id to this certificate. Without a certificate, the id stays as it is.
     pub(crate) fn new(tls: Option<&Tls>, id: ClientId) -> BoundId {
         let Some(tls) = tls else { return BoundId(id) };
-        BoundId(ClientId(u128::from(owner(&tls.name())) << 64 | u128::from(id.0 as u64)))
+        BoundId(ClientId(u128::from(session_prefix(&tls.name())) << 64 | u128::from(id.0 as u64)))
     }
 
     /// Binds an id to the certificate that is installed for the cluster with this identity.
@@ -42,16 +41,4 @@ impl BoundId {
 #[must_use]
 pub fn session_id(cluster: &str, id: ClientId) -> ClientId {
     BoundId::in_cluster(cluster, id).get()
-}
-
-/// Whether a session belongs to the client with this name.
-pub(crate) fn owns(name: &str, session: ClientId) -> bool {
-    (session.0 >> 64) as u64 == owner(name)
-}
-
-fn owner(name: &str) -> u64 {
-    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a suite of TLS 1.3");
-    let hash = suite.common.hash_provider.hash(name.as_bytes());
-    let first: [u8; 8] = hash.as_ref()[..8].try_into().expect("a hash has 32 bytes");
-    u64::from_be_bytes(first)
 }

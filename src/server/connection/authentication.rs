@@ -65,7 +65,7 @@ impl Principal {
 
     /// Checks that a session belongs to this client. The error is the reason for a refusal.
     pub(super) fn must_own(&self, session: ClientId) -> Result<(), String> {
-        match tls::owns(&self.name, session) {
+        match rsm::caller::owns(&self.name, session) {
             true => Ok(()),
             false => Err(Reason::OtherSession.format(&[&self.name])),
         }

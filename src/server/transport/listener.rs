@@ -25,7 +25,7 @@ pub enum Error {
     Unknown(String, io::Error),
     /// Other machines can reach this address, and the node has neither TLS nor opted out of it.
     #[error(
-        "refusing to listen on {0} without TLS, because anyone who can reach it could read and \
+        "cannot listen on {0} without TLS, because anyone who can reach it could read and \
          write all data. Load a certificate with `tls::install`, or on a trusted network, call \
          `Server::tls(None)`"
     )]

@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::cli::common::exit::Failure;
+use crate::storage::disk::sync;
 
 /// The file with the generated code.
 const GENERATED: &str = "join-code.txt";
@@ -60,5 +61,5 @@ fn generate(path: &Path) -> io::Result<()> {
     let digits = uuid::Uuid::new_v4().simple().to_string();
     let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
     writeln!(file, "{}", &digits[..DIGITS])?;
-    file.sync_all()
+    sync::data(&file)
 }

@@ -21,8 +21,8 @@ use super::messages::{Ask, Broken, Edge, Hold, Line, Mode, Refusal, Said, Servic
 use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
 use super::version::Version;
 use crate::cluster::Service;
-use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
+use crate::rsm::caller::owns;
 use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
 use crate::wire::codec;
 use crate::wire::reason::Reason;
@@ -65,7 +65,7 @@ impl StateMachine for Locks {
         |caller, command| match Ask::decode(command) {
             Some(Ask::Break { .. }) => caller.must_be_admin_to("break a lock"),
             // The rule includes admins, because only a break leaves a record.
-            Some(Ask::Unlock { session: Some(holder), .. }) if !tls::owns(caller.name, holder) => {
+            Some(Ask::Unlock { session: Some(holder), .. }) if !owns(caller.name, holder) => {
                 let what = "release a lock of a different certificate, and only with `lock break`";
                 Err(Reason::NotAdmin.format(&[&what]))
             }

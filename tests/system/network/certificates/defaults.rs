@@ -88,7 +88,7 @@ async fn refusals() -> Result<(), Failed> {
         ("replace 1 -f table.toml".to_owned(), "certs/node-1 does not exist"),
     ] {
         let refused = indelible_in(directory, &line).arg("--store=store").run_async().await?;
-        refused.fails(CONFIG, "refusing to start without TLS")?.fails(CONFIG, cause)?;
+        refused.fails(CONFIG, "cannot start without TLS")?.fails(CONFIG, cause)?;
         assert_eq!(contents(directory)?, before, "{line}");
     }
     Ok(())
@@ -131,7 +131,7 @@ async fn library() -> Result<(), Failed> {
     let open = || Storage::open_or_format(&data.path().join("store"), &cluster, NodeId(0));
     let refused = server::run_member(&cluster, open()?, Kv::default(), sleep(TIMEOUT));
     let refusal = refused.await.expect_err("a refusal").to_string();
-    assert!(refusal.starts_with("refusing to listen on 10.1.0.1:7000 without TLS"), "{refusal}");
+    assert!(refusal.starts_with("cannot listen on 10.1.0.1:7000 without TLS"), "{refusal}");
 
     let storage = open()?;
     let server = Server::new(&cluster, Options::of(&storage)).tls(None);

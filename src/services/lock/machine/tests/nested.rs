@@ -67,7 +67,7 @@ fn check_versions<M: StateMachine + Default>(wrap: fn(&[u8]) -> Bytes, lock_vers
 #[test]
 fn only_new_versions_follow_markers() {
     check_versions::<Locks>(Bytes::copy_from_slice, &[1, 2]);
-    check_versions::<All>(|message| tagged(LOCK, message), &[1, 1, 2]);
+    check_versions::<All>(|message| tagged(LOCK, message), &[1, 1, 2, 2]);
 }
 
 /// Fails if any holder of a marker may overtake the queue.
