@@ -426,8 +426,10 @@ impl Room {
         }
     }
 
-    /// Explains why an idle cluster leaves a message unanswered, if lost data is the cause. A leader
-    /// takes a client's messages only in order, and the client cannot resend an acknowledged one.
+    /// Explains why an idle cluster leaves a message unanswered, if lost data is the cause.
+    ///
+    /// A leader takes a client's messages only in order, and the client cannot resend an
+    /// acknowledged one.
     fn explain_unaccepted(&self, states: &[driven::State]) -> Option<String> {
         self.disks.as_ref().filter(|disks| disks.has_lost_data())?;
         let mut clients = self.running_clients().into_iter().zip(states);

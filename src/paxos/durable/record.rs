@@ -123,7 +123,16 @@ impl Record {
             Record::Imported { accepted, .. } => {
                 accepted.iter().any(|value| value.command.switches_hash())
             }
-            _ => false,
+            Record::Promised(_)
+            | Record::Decided(_)
+            | Record::Incarnation { .. }
+            | Record::Trimmed { .. }
+            | Record::Standing { .. }
+            | Record::Heard { .. }
+            | Record::Moved { .. }
+            | Record::Testified { .. }
+            | Record::Lost { .. }
+            | Record::Members { .. } => false,
         }
     }
 

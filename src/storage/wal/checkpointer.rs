@@ -21,7 +21,7 @@ impl Checkpointer {
         Checkpointer { sled, worker, is_busy: false }
     }
 
-    /// Waits for the previous step, and runs `step` on this thread, which saves two thread switches.
+    /// Waits for the previous step, and runs `step` on this thread, to save two thread switches.
     pub(super) fn run_here(&mut self, step: &Step) -> Result<(), Error> {
         self.wait()?;
         run(self.sled.as_ref(), step)

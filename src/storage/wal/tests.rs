@@ -297,7 +297,7 @@ fn a_newer_format_is_refused_by_number() {
     let mut content = fs::read(case.file("identity")).expect("read");
     content[8] = 9;
     fs::write(case.file("identity"), content).expect("written");
-    assert_eq!(newer(&case), (9, 4), "of the store");
+    assert_eq!(newer(&case), (9, 5), "of the store");
 }
 
 #[test]

@@ -72,7 +72,8 @@ fn master() -> Result<(), Failed> {
     let text = text_after(MASTER)?;
     let (script, shown) = text.split_once("END\n").ok_or("the script has no end")?;
     let folder = data()?;
-    assert_eq!(indelible("master").current_dir(&folder).run_with(script)?.success()?, shown);
+    let output = indelible("master").current_dir(&folder).run_with(script)?.success()?;
+    assert_eq!(output.trim_end(), shown.trim_end());
     Ok(())
 }
 

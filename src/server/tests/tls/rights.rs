@@ -225,7 +225,7 @@ async fn each_request_needs_its_right() {
     for (name, right) in [("ann", Right::Plain), ("app", Right::Reader), ("ops", Right::Admin)] {
         let own = read(&ca.issue(name, Owner::Client), &servers.cluster);
         let requests = requests(BoundId::new(Some(&own), ClientId(1)).get(), event);
-        assert_eq!(requests.iter().map(discriminant).collect::<HashSet<_>>().len(), 27);
+        assert_eq!(requests.iter().map(discriminant).collect::<HashSet<_>>().len(), 28);
         for node in 0..3 {
             let entries = Connection::open(&servers, node, &own).await.entries(message).await;
             let first = if right == Right::Plain { TOPICS_DENIED } else { EVENT };

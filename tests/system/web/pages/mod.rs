@@ -21,7 +21,6 @@ use crate::support::{
 };
 
 mod daily;
-mod drafts;
 mod features;
 mod high_slots;
 mod load;
@@ -36,6 +35,7 @@ mod secrets;
 mod sign_in;
 mod sign_out;
 mod unread;
+mod unsent;
 
 use person::Person;
 
@@ -77,9 +77,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::nothing_is_lost_offline_or_with_another_log", NEEDS, outages::offline),
         test_if("web::pages::blocked_storage_and_a_slow_link_work", NEEDS, outages::poor_browser),
         test_if("web::pages::replaced_secrets_are_asked_for_again", NEEDS, secrets::replaced),
-        test_if("web::pages::a_repeated_message_stays_queued", NEEDS, drafts::repeated),
-        test_if("web::pages::renaming_keeps_the_draft", NEEDS, drafts::renamed),
-        test_if("web::pages::sign_out_clears_an_absent_tab", NEEDS, drafts::signed_out),
+        test_if("web::pages::a_repeated_message_stays_queued", NEEDS, unsent::repeated),
+        test_if("web::pages::renaming_keeps_the_draft", NEEDS, unsent::renamed),
+        test_if("web::pages::sign_out_clears_an_absent_tab", NEEDS, unsent::signed_out),
         test_if("web::pages::a_link_signs_nobody_in", NEEDS, sign_in::link),
         test_if("web::pages::a_mistyped_sign_in_key_is_reported", NEEDS, sign_in::mistyped),
         test_if("web::pages::the_log_stays_visible_in_an_outage", NEEDS, outages::old_lines),
