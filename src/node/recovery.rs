@@ -217,8 +217,8 @@ fn remedy(node: NodeId, members: u16) -> String {
     }
     format!(
         "If it is lost, the member cannot be replaced, because the cluster has only two members. \
-         Keep the other member's store, back it up with `{PROGRAM} backup --from-store DIR --to \
-         BACKUP`, and restore the backup as a new cluster. {LOST_MAJORITY}"
+         Keep the other member's store, back it up with `{PROGRAM} backup --from-store DIR \
+         --accept-loss --to BACKUP`, and restore the backup as a new cluster. {LOST_MAJORITY}"
     )
 }
 

@@ -127,8 +127,8 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
     let line = format!(
         "node {} cannot be replaced: cluster \"{}\" has too few other members for a quorum (has \
          {others}, needs {needed}). Create a new cluster from the remaining store with `{PROGRAM} \
-         backup --from-store DIR --to BACKUP`. Use an older backup only if no store is left. \
-         {LOST_MAJORITY}",
+         backup --from-store DIR --accept-loss --to BACKUP`. Use an older backup only if no store \
+         is left. {LOST_MAJORITY}",
         node.0,
         present.cluster.short_name()
     );
