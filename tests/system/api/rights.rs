@@ -39,8 +39,12 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
 
     let head = http.call("GET /v1/lines").await?.head;
     assert!(head.contains(": bearer realm=\"") && head.contains(": basic realm=\""), "{head}");
-    // These are `x:all`, `all:` and `all:x`.
-    for (credentials, status) in [("eDphbGw=", 200), ("YWxsOg==", 200), ("YWxsOng=", 401)] {
+    // These are `x:SECRET`, `SECRET:` and `SECRET:x`.
+    for (credentials, status) in [
+        ("eDphbGwtMDEyMzQ1Njc4OWFiY2RlZg==", 200),
+        ("YWxsLTAxMjM0NTY3ODlhYmNkZWY6", 200),
+        ("YWxsLTAxMjM0NTY3ODlhYmNkZWY6eA==", 401),
+    ] {
         let basic = http.with(&format!("Authorization: Basic {credentials}"));
         assert_eq!(basic.call("GET /v1/lines").await?.status, status, "{credentials}");
     }
@@ -75,7 +79,8 @@ pub(super) async fn host_names() -> Result<(), Failed> {
             .await?;
     let named = gateway.http.with(HOST);
     named.bearer("one-0123456789abcdef").append("hello").await?;
-    assert_eq!(named.send("POST /hooks/one", r#"{"text":"hello"}"#).await?.status, 200);
+    let hook = named.send("POST /hooks/one-0123456789abcdef", r#"{"text":"hello"}"#).await?;
+    assert_eq!(hook.status, 200);
     let foreign = named.bearer("one-0123456789abcdef").with("Origin: http://other.example");
     foreign.send("POST /v1/lines", "hello").await?.fails("403 forbidden");
 

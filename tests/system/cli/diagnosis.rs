@@ -49,7 +49,8 @@ const COMMANDS: &[(&str, Option<&str>)] = &[
     ("lock show door", Some("is free")),
     ("lock check door 1", Some("is free")),
     ("lock break door --token=1 --reason=test", Some("is free")),
-    ("unlock door 1 --session=0123456789abcdef0123456789abcdef", Some("is free")),
+    // The first half of the session is a hash of the certificate's name.
+    ("unlock door 1 --session=a92c36e66a25ee990123456789abcdef", Some("is free")),
     ("poll open Lunch?", None),
     ("poll close 999999", Some("poll 999999 does not exist")),
     ("poll show 999999", Some("poll 999999 does not exist")),

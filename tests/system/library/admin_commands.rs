@@ -180,7 +180,8 @@ async fn nameless() -> Result<(), Failed> {
     let commands = async {
         let _stops_the_member = stop;
         get(&cluster).await?;
-        join(&cluster, &ports, "").run_async().await?.fails(exit::CONFIG, "an unnamed service")?;
+        let joined = join(&cluster, &ports, "--tls=off").run_async().await?;
+        joined.fails(exit::CONFIG, "an unnamed service")?;
         cluster.command("backup --to own.backup").run_async().await?.success()?;
         cluster.offline("backup --check own.backup").run()?.prints(0, "(unnamed)")
     };
@@ -213,7 +214,9 @@ async fn nameless() -> Result<(), Failed> {
 async fn nameless_in_previous_release() -> Result<(), Failed> {
     let (cluster, node) = (in_this_process(1)?, NodeId(0));
     let storage = Storage::open(&cluster.store(node))?;
-    server::run_member(cluster.cluster(), storage, Nameless, async {}).await?;
+    // A member that stops during its start may not have written the record yet.
+    let has_served = async { drop(get(&cluster).await) };
+    server::run_member(cluster.cluster(), storage, Nameless, has_served).await?;
     assert!(cluster.store(node).join(RECORD).exists());
     let program = released::newest().program;
     released::command_on(program, &cluster, "audit --no-replay node-0").run()?.success().map(drop)

@@ -200,25 +200,27 @@ async fn wipes() -> Result<(), Failed> {
     let first = visitor.next().await.ok_or("no message")??;
     assert!(first.to_text()?.contains("\"may_press\":false"));
     drop(visitor);
-    let mut press = async |presses: &[&str], expected: &str| {
+    let mut press = async |presses: &[&str], expected: &[&str]| {
         for press in presses {
             tab.send((*press).into()).await?;
         }
         let waiting = async {
-            while !tab.next().await.ok_or("closed")??.to_text()?.contains(expected) {}
+            let mut received = String::new();
+            while !expected.iter().all(|text| received.contains(text)) {
+                received += tab.next().await.ok_or("closed")??.to_text()?;
+            }
             Ok::<_, Failed>(())
         };
-        timeout(TIMEOUT, waiting).await.map_err(|_| format!("no news: {expected}"))?
+        timeout(TIMEOUT, waiting).await.map_err(|_| format!("no news: {expected:?}"))?
     };
-    press(&[], "is the leader. 5 of 5").await?;
+    press(&[], &["is the leader. 5 of 5"]).await?;
     let kills = [r#"{"kill":2}"#, r#"{"kill":3}"#, r#"{"kill":4}"#];
     let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
-    press(&[&kills[..], &wipe].concat(), "2 of 5 nodes are up; wiped node 2 is").await?;
-    press(&starts, "is the leader. 5 of 5").await?;
-    press(&[], "that the other nodes reported").await?;
-    press(&kills[1..], "is the leader. 3 of 5").await?;
+    press(&[&kills[..], &wipe].concat(), &["2 of 5 nodes are up; wiped node 2 is"]).await?;
+    press(&starts, &["is the leader. 5 of 5", "that the other nodes reported"]).await?;
+    press(&kills[1..], &["is the leader. 3 of 5"]).await?;
     let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":3}"#];
-    press(&wipes, "3 of 5 disks are wiped").await?;
+    press(&wipes, &["3 of 5 disks are wiped"]).await?;
     live.end().await
 }
 

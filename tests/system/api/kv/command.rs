@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use super::{kv, open_client};
 use crate::api::http_client::ApiGateway;
 use crate::api::{formatted, running};
-use crate::support::certificates::ADMIN;
 use crate::support::exit::{CONFIG, DISK, FORBIDDEN, UNAVAILABLE, USAGE};
 use crate::support::need::Need::Program;
 use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, command, options, test, test_if};
@@ -151,11 +150,11 @@ async fn addresses() -> Result<(), Failed> {
     kv(&chat, "get a").run()?.fails(CONFIG, "service").map(drop)
 }
 
-/// Fails if a client that is not an admin can write, or cannot read.
+/// Fails if a reader that is not an admin can write, or cannot read.
 async fn non_admin() -> Result<(), Failed> {
     let mut cluster = formatted("all", 1)?;
     let file = fs::read_to_string(cluster.cluster_file())?;
-    fs::write(cluster.cluster_file(), file.replace(&format!("\"{ADMIN}\""), "\"other\""))?;
+    fs::write(cluster.cluster_file(), file.replace("admins =", "admins = [\"other\"]\nreaders ="))?;
     cluster.expect_warnings(&["only admins"]);
     cluster.up().await?;
     for write in ["put a 1", "del a"] {

@@ -57,7 +57,8 @@ async fn large_prefix(node_program: &str) -> Result<(), Failed> {
         cluster.set_program_of(NodeId(node), Path::new(node_program));
     }
     cluster.up().await?;
-    let tokens = "admin everything\nsome restricted topic:app/0007 topic:app/29* topic:apple\n";
+    let tokens = "admin everything-0123456789abcdef\n\
+                  some restricted-0123456789abcdef topic:app/0007 topic:app/29* topic:apple\n";
     fs::write(cluster.path("tokens"), tokens)?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let python = Installed::in_folder_of(&cluster)?;
@@ -74,8 +75,9 @@ async fn large_prefix(node_program: &str) -> Result<(), Failed> {
         |secret| PrefixReader::through_gateway(&gateway.http, &python, secret, "app/");
     let mut readers = Vec::new();
     readers.extend(PrefixReader::native(&cluster, "app/")?.map(|reader| (reader, &all)));
-    readers.extend(through_gateway("everything").map(|reader| (reader, &all)));
-    readers.extend(through_gateway("restricted").map(|reader| (reader, &permitted)));
+    readers.extend(through_gateway("everything-0123456789abcdef").map(|reader| (reader, &all)));
+    readers
+        .extend(through_gateway("restricted-0123456789abcdef").map(|reader| (reader, &permitted)));
     read_during_failover(&mut cluster, &mut readers).await?;
 
     delete_during_failover(&mut cluster).await?;

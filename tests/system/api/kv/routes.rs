@@ -155,22 +155,29 @@ async fn conditions() -> Result<(), Failed> {
 /// Fails if the routes bypass the permissions of a token.
 async fn permissions() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    let tokens = "w writer write\nr reader read\no other topic:other/*\na app topic:app/*\n";
-    fs::write(cluster.path("tokens"), tokens)?;
+    let secret = |name: &str| format!("{name}-0123456789abcdef");
+    let tokens = [
+        ("writer", "write"),
+        ("reader", "read"),
+        ("other", "topic:other/*"),
+        ("app", "topic:app/*"),
+    ];
+    let lines = tokens.map(|(name, rights)| format!("{name} {} {rights}\n", secret(name)));
+    fs::write(cluster.path("tokens"), lines.concat())?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
-    for (secret, statuses) in [
+    for (name, statuses) in [
         ("writer", [204, 403, 403]),
         ("reader", [403, 200, 403]),
         ("other", [403, 403, 403]),
         ("unknown", [401, 401, 401]),
         ("app", [204, 200, 204]),
     ] {
-        let http = gateway.http.bearer(secret).with("Content-Type: text/plain");
+        let http = gateway.http.bearer(&secret(name)).with("Content-Type: text/plain");
         for (method, status) in ["PUT", "GET", "DELETE"].into_iter().zip(statuses) {
             let response = http.call(&format!("{method} /v1/kv/app/a")).await?;
-            assert_eq!(response.status, status, "{method} as {secret}");
+            assert_eq!(response.status, status, "{method} as {name}");
         }
     }
-    gateway.http.bearer("writer").call("GET /v1/kv").await?.fails("403 forbidden");
+    gateway.http.bearer(&secret("writer")).call("GET /v1/kv").await?.fails("403 forbidden");
     Ok(())
 }

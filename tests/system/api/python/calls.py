@@ -325,7 +325,7 @@ def proxy_variables() -> None:
             with raises(Error) as caught:
                 new_client("http://gateway.invalid").last("a")
     assert seen and url.removeprefix("http://") in str(caught.error)
-    Client(GATEWAY.replace("//", "//app:secret@")).last("a")
+    Client(GATEWAY.replace("//", "//app:secret-0123456789abcdef@")).last("a")
     assert "secret" not in logged.getvalue() + str(caught.error)
     logging.basicConfig(level=logging.WARNING, force=True)
 

@@ -205,7 +205,7 @@ def full_store() -> None:
 
 def first_example() -> None:
     """An example in the manual whose calls fail, or return different values than it shows."""
-    url = GATEWAY.replace("//", "//app:secret@")
+    url = GATEWAY.replace("//", "//app:secret-0123456789abcdef@")
     session = from_manual(">>> ", "pycon").replace("http://127.0.0.1:7081", url)
     example = doctest.DocTestParser().get_doctest(session, {}, "python.md", None, None)
     assert not doctest.DocTestRunner(verbose=False).run(example).failed

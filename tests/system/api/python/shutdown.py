@@ -188,12 +188,12 @@ def start(*words: str) -> subprocess.Popen:
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env=os.environ | {"API_SECRET": "secret"},
+        env=os.environ | {"API_SECRET": "secret-0123456789abcdef"},
     )
 
 
 def start_block(text: str) -> subprocess.Popen:
-    url = GATEWAY.replace("//", "//app:secret@")
+    url = GATEWAY.replace("//", "//app:secret-0123456789abcdef@")
     source = from_manual(text).replace("http://127.0.0.1:7081", url)
     return start("-c", source.replace("http://127.0.0.1:7082", url))
 
@@ -248,7 +248,7 @@ def fenced_database() -> None:
         mock.patch("sqlite3.connect", return_value=database),
         mock.patch("signal.signal"),
         mock.patch("sys.argv", ["fenced.py", "closed.db", GATEWAY]),
-        mock.patch.dict(os.environ, API_SECRET="secret"),
+        mock.patch.dict(os.environ, API_SECRET="secret-0123456789abcdef"),
     ):
         runpy.run_path("examples/fenced.py", run_name="__main__")
     with raises(sqlite3.ProgrammingError):

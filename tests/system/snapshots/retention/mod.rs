@@ -215,16 +215,9 @@ async fn refusals() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     NODES[..2].iter().try_for_each(|node| cluster.start(*node))?;
     cluster.wait_for_leader().await?;
-    cluster
-        .command("retention --yes --max-age=1d")
-        .run()?
-        .fails(CONFIG, "remove unreachable node 2")?;
-    cluster.up().await?;
-    let beyond = async || cluster.command("retention --yes --before=999").run()?.fails(CONFIG, "");
-    until("node 2 is known", async || {
-        Ok(beyond().await?.err.contains("is beyond the end of the log"))
-    })
-    .await?;
+    // A member that is down does not block the command.
+    let beyond = cluster.command("retention --yes --before=999").run()?;
+    beyond.fails(CONFIG, "is beyond the end of the log")?;
     cluster.command("retention --yes --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
 
     let polls = TestCluster::running_as(1, &[], only(Service::Poll)).await?;

@@ -199,7 +199,7 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
     engine.stop("page").await?;
     engine.set_env("INDELIBLE_PUBLISH=0.0.0.0")?;
     engine.start("page", "")?;
-    let refused = engine.running.get_mut("page").ok_or("it was started")?.ended().await?;
+    let refused = engine.running.remove("page").ok_or("it was started")?.ended().await?;
     let log = engine.log("page");
     assert!(refused.code() == Some(exit::USAGE) && log.contains("--open"), "{log}");
 
