@@ -17,6 +17,7 @@ use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotBytes, SnapshotStore, Spool,
     WriteSnapshot,
 };
+use crate::services::all::topics::EventHead;
 use crate::storage::archive::sim::SimFiles;
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
 use crate::storage::disk::space::Space;
@@ -333,8 +334,12 @@ impl ArchiveStore for SimArchive {
         let is_query = bytes_max == 0 && page.iter().all(|(_, body)| body.starts_with(&[POLL]));
         if count > 0 && !is_query && state.flips > 0.0 && state.rng.f64() < state.flips {
             let (_, body) = &mut page[state.rng.usize(0..count)];
-            let flipped = body.iter().rev().enumerate().map(|(at, byte)| byte ^ u8::from(at == 0));
-            *body = flipped.rev().collect();
+            // A cut reads pages too, and only the content of an entry stays out of the state. The
+            // origin of an event follows its content.
+            let content_end = EventHead::of(body).map_or(body.len(), |head| head.event.len());
+            let flipped =
+                body.iter().zip(1..).map(|(byte, end)| byte ^ u8::from(end == content_end));
+            *body = flipped.collect();
         }
         Ok(page)
     }
