@@ -47,6 +47,12 @@ pub(super) async fn renamed() -> Result<(), Failed> {
 
 /// Fails if a tab that shows another site during a sign-out keeps a draft or a queued message.
 pub(super) async fn signed_out() -> Result<(), Failed> {
+    // Back either resumes the page from the browser's cache, or loads it again.
+    return_after_sign_out("history.back()").await?;
+    return_after_sign_out("location.replace('./')").await
+}
+
+async fn return_after_sign_out(way_back: &str) -> Result<(), Failed> {
     let mut room = Room::start("").await?;
     let (browser, address) = (&room.browser, room.address("a"));
     let first = Person::open(browser, &address)?;
@@ -60,7 +66,7 @@ pub(super) async fn signed_out() -> Result<(), Failed> {
     room.cluster.start(NodeId(0))?;
     first.front()?.sign_out()?;
 
-    second.front()?.run("history.back()")?;
+    second.front()?.run(way_back)?;
     browser.sees("#naming-title", "What is your name?")?;
     let left = browser.run("return [text.value, waiting.textContent]")?;
     assert_eq!(left, json!(["", ""]));
