@@ -182,7 +182,7 @@ impl FileSystem for Os {
     }
 
     fn drop_cache(&self, path: &Path) {
-        // The read that follows reports a file that cannot be opened.
+        // This is only a hint. A later read reports a file that cannot be opened.
         let _ = File::open(path).map(|file| fadvise(&file, 0, None, Advice::DontNeed));
     }
 

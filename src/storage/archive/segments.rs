@@ -18,10 +18,13 @@ use bytes::Bytes;
 
 use self::blocks::BlockIndex;
 use super::file::SEGMENT;
-use super::file_system::{FileSystem, OpenFile};
+use super::file_system::{FileSystem, OpenFile, UNSYNCED_SEGMENTS_MAX};
 use super::segment::{self, Segment};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent, HashFunction, HashSwitch};
+
+/// The number of newest segments that stay in the page cache, for readers that lag a little.
+const CACHED_SEGMENTS: usize = 2 * UNSYNCED_SEGMENTS_MAX;
 
 /// The size from which a body gets a write of its own, because a copy would take longer.
 const LONG_BODY_BYTES: usize = 32 << 10;
@@ -196,6 +199,10 @@ impl Segments {
         // the disk here is better than running out of descriptors.
         if self.unsynced.len() >= self.files.unsynced_max() {
             self.unsynced.remove(0).sync(&self.folder)?;
+        }
+        // The new segment can reuse these pages. Fresh ones are expensive on a virtual machine.
+        if let Some(old) = self.starts.iter().rev().nth(CACHED_SEGMENTS) {
+            self.files.drop_cache(&SEGMENT.path(&self.folder, *old));
         }
         self.starts.push(self.extent.end);
         self.open_last(true)?;
