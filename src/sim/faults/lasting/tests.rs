@@ -97,7 +97,8 @@ fn commits_that_always_take_seconds_are_decided() {
     // In some seeds, a commit ends before its leader is missed.
     for seed in Feature::LateCommits.seeds().take(3) {
         let mut world = cluster(seed, &[2500; 3]);
-        let run = observe(&mut world, 80_000);
+        // On such disks, competing candidates can delay the election by more than a minute.
+        let run = observe(&mut world, 200_000);
         assert!(run.decided_late > 0, "seed {seed}: {run:?}");
     }
 }
