@@ -125,19 +125,34 @@ fn returning_member_drops_truncated_history_before_a_transfer() {
 #[test]
 #[ignore = "full tier"]
 fn dropping_a_stale_state_is_crash_safe() {
-    for seed in 0..count(1, 6) {
-        for operations in 0..OPERATIONS {
-            let mut world = begun(seed * 100 + u64::from(operations), None);
-            cut_without(&mut world, AWAY, if operations % 2 == 0 { 30 } else { -10 });
-            world.restart(AWAY);
-            world.cluster[AWAY].archive.fail_after_drop(operations);
-            run_until(&mut world, "it crashes", |world| running(world, AWAY).is_none());
-            world.audit();
-            stop(&mut world, SOURCE);
-            catch_up(&mut world, AWAY);
-            decide(&mut world, 10);
-        }
+    let wanted: usize = count(1, 6);
+    for operations in 0..OPERATIONS {
+        let seeds = (0..10).map(|round| round * 100 + u64::from(operations));
+        let crashes = seeds.filter(|seed| crash_during_drop(*seed, operations));
+        assert_eq!(crashes.take(wanted).count(), wanted, "too few seeds drop the state");
     }
+}
+
+/// Crashes a node after some file operations of its drop, and checks its recovery. Returns false if
+/// the node keeps its state, as it may if it is busy, or if its peers answer late.
+fn crash_during_drop(seed: u64, operations: u32) -> bool {
+    let mut world = begun(seed, None);
+    cut_without(&mut world, AWAY, if operations.is_multiple_of(2) { 30 } else { -10 });
+    world.restart(AWAY);
+    world.cluster[AWAY].archive.fail_after_drop(operations);
+    let decided = Slot(world.checks.decided());
+    run_until(&mut world, "it drops its state or has caught up", |world| {
+        has_dropped(world, AWAY) || running(world, AWAY).is_some_and(|it| it.applied() >= decided)
+    });
+    if !has_dropped(&world, AWAY) {
+        return false;
+    }
+    run_until(&mut world, "it crashes", |world| running(world, AWAY).is_none());
+    world.audit();
+    stop(&mut world, SOURCE);
+    catch_up(&mut world, AWAY);
+    decide(&mut world, 10);
+    true
 }
 
 /// Fails if a replica drops its state although a witness' log continues only that state. The
