@@ -148,8 +148,8 @@ pub(super) async fn buttons() -> Result<(), Failed> {
     let before = places()?;
     click(&browser, "Kill the leader mid-write")?;
     browser.sees("#steps", "The node dies before sending its Accept to nodes")?;
-    let last_accept = r"steps.textContent.split('killed mid-write')[0].match(/asks nodes? [^.]* to accept/g).at(-1)";
-    browser.wait_for(&format!("{last_accept}.startsWith('asks node ')"))?;
+    // The next leader may ask all nodes before the demo has noticed the death.
+    browser.wait_for(r"/asks node \d to accept/.test(steps.textContent)")?;
 
     click(&browser, "Start all")?;
     browser.sees("#news", "is the leader. 5 of 5")?;
