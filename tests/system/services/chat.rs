@@ -309,7 +309,9 @@ async fn too_long() -> Result<(), Failed> {
     let output =
         piped(chat(&cluster, "--drop-messages=0.3"), &input).await?.fails(exit::USAGE, "")?;
     let (printed, report) = (output.out, output.err);
-    let lines: Vec<&str> = report.lines().filter(|line| !line.contains("quorum")).collect();
+    // Lost messages can delay the client enough for a warning.
+    let is_warning = |line: &str| line.contains("no response since") || line.contains("quorum");
+    let lines: Vec<&str> = report.lines().filter(|line| !is_warning(line)).collect();
     let [first, second, last] = lines[..] else {
         return Err(format!("three lines are right: {report}").into());
     };
