@@ -152,11 +152,12 @@ async fn retain(cluster: &Cluster, args: &RetentionArgs) -> Result<Kept, Failure
     if is_destructive && leader.cluster.runs_all() {
         announcement = format!("{announcement} {SHARED_HISTORY}");
     }
-    write_line(&announcement)?;
     if is_destructive {
         let name = harmless(leader.cluster.short_name().as_bytes());
-        args.confirm
-            .ask(&format!("Truncating the history of cluster \"{name}\" cannot be undone."))?;
+        let warning = format!("Truncating the history of cluster \"{name}\" cannot be undone.");
+        args.confirm.ask_with_plan(&announcement, &warning)?;
+    } else {
+        write_line(&announcement)?;
     }
     let is_decided = |kept: &Kept| match order {
         Retain::Before(slot) => kept.history.first >= slot,

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use super::exit::{Failure, Status};
+use crate::cli::write_line;
 
 /// The flag that gives the confirmation in advance.
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -25,8 +26,7 @@ impl ConfirmArgs {
         if self.yes {
             return Ok(());
         }
-        // Standard output does not count: with `| tee`, a person is still there to answer.
-        if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+        if !has_terminal() {
             let line = format!(
                 "{warning} Nothing was changed, because there is no terminal to ask for \
                  confirmation. To continue, pass --yes"
@@ -34,7 +34,9 @@ impl ConfirmArgs {
             return Err(Failure::new(Status::Usage, line));
         }
         let mut answer = String::new();
-        write!(io::stderr(), "{warning} Continue? [y/N] ")
+        // One write, so that another process on this terminal cannot split the question.
+        io::stderr()
+            .write_all(format!("{warning} Continue? [y/N] ").as_bytes())
             .and_then(|()| io::stdin().read_line(&mut answer))
             .map_err(|error| Failure::system(&error))?;
         match answer.trim().to_lowercase().as_str() {
@@ -42,4 +44,20 @@ impl ConfirmArgs {
             _ => Err(Failure::new(Status::Failed, "canceled; nothing was changed")),
         }
     }
+
+    /// Like [`ask`](ConfirmArgs::ask), but first shows the plan of the step. The plan goes to
+    /// standard output, unless a person must answer.
+    pub(crate) fn ask_with_plan(self, plan: &str, warning: &str) -> Result<(), Failure> {
+        // Through a pipe or a file, the plan would reach the person after the question, or never.
+        if !self.yes && has_terminal() {
+            return self.ask(&format!("{plan}\n{warning}"));
+        }
+        write_line(plan)?;
+        self.ask(warning)
+    }
+}
+
+/// Whether a person can answer a question. Standard output does not count, because of `| tee`.
+fn has_terminal() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
 }

@@ -40,10 +40,10 @@ pub(super) fn run(DelArgs { key: prefix, confirm, common, .. }: &DelArgs) -> Res
     let preview = preview(prefix, &listed);
     if common.json {
         writeln!(io::stderr(), "{preview}").map_err(|error| Failure::system(&error))?;
+        confirm.ask(WARNING)?;
     } else {
-        write_line(&preview)?;
+        confirm.ask_with_plan(&preview, WARNING)?;
     }
-    confirm.ask(WARNING)?;
 
     let mut counts = Counts::default();
     let outcome = with_client(&cluster, common, async |client| {

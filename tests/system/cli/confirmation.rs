@@ -38,16 +38,18 @@ async fn retention_in_script() -> Result<(), Failed> {
     retention("").run()?.prints(0, "keep everything").map(drop)
 }
 
-/// Fails if `| tee` skips the question, or if either answer is ignored.
+/// Fails if a pipe skips the question or takes the plan away from it, or if either answer is
+/// ignored. `sort` prints nothing until the command has exited.
 async fn piped_output() -> Result<(), Failed> {
     let cluster = TestCluster::chat_alone(1, &[]).await?;
     cluster.send("a\nb\nc\n")?;
     let ask = || -> Result<PtySession, Failed> {
         let mut shell = command("sh", "-c");
-        shell.args([r#""$@" | tee output"#, "sh"]).stdin(Stdio::inherit());
+        shell.args([r#""$@" | sort"#, "sh"]).stdin(Stdio::inherit());
         shell.wrap(&cluster.command("retention --before=2"));
         let mut terminal = spawn_command(shell, Some(TIMEOUT.as_secs() * 1000))?;
-        terminal.exp_string("cannot be undone. Continue? [y/N]")?;
+        let shown = terminal.exp_string("cannot be undone. Continue? [y/N]")?;
+        assert!(shown.contains("will be deleted now: 2 of 3 entries"), "{shown}");
         Ok(terminal)
     };
     for (answer, printed, first) in [("n", "nothing was changed", 0), ("y", "first slot", 2)] {
