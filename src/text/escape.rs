@@ -10,6 +10,9 @@ use std::fmt::Write;
 /// Appends bytes to a text. Characters that satisfy `must_escape` become `\u{..}`, and bytes that
 /// are not UTF-8 become `\x..`.
 pub fn print(text: &mut String, bytes: &[u8], must_escape: impl Fn(char) -> bool) {
+    if let Some(plain) = as_plain_ascii(bytes, &must_escape) {
+        return text.push_str(plain);
+    }
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
             if must_escape(char) {
@@ -24,6 +27,14 @@ pub fn print(text: &mut String, bytes: &[u8], must_escape: impl Fn(char) -> bool
             let _ = write!(text, "\\x{byte:02x}");
         }
     }
+}
+
+/// Returns bytes as text if all are printable ASCII characters that need no escape.
+fn as_plain_ascii(bytes: &[u8], must_escape: impl Fn(char) -> bool) -> Option<&str> {
+    let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & !must_escape(char::from(byte));
+    // The `fold` has no early exit, so the compiler can vectorize it.
+    let are_plain = bytes.iter().fold(true, |all, byte| all & is_plain(*byte));
+    are_plain.then(|| std::str::from_utf8(bytes).ok())?
 }
 
 /// Whether a character can mislead a reader: it controls the terminal, ends the line, or changes
@@ -41,11 +52,8 @@ pub fn is_harmful(char: char) -> bool {
 /// characters except tabs, and any byte that would look like the start of an escape. Also escapes
 /// each byte for which `is_ambiguous` holds; the function gets that byte and all bytes after it.
 pub fn print_plainly(text: &mut String, bytes: &[u8], is_ambiguous: impl Fn(&[u8]) -> bool) {
-    // Fast path for plain ASCII. The `fold` has no early exit, so the compiler can vectorize it.
-    let is_plain = |byte: &u8| (b' '..=b'~').contains(byte) & (*byte != b'\\');
-    if bytes.iter().fold(true, |all, byte| all & is_plain(byte))
+    if let Some(plain) = as_plain_ascii(bytes, |char| char == '\\')
         && !(0..bytes.len()).any(|at| is_ambiguous(&bytes[at..]))
-        && let Ok(plain) = std::str::from_utf8(bytes)
     {
         return text.push_str(plain);
     }

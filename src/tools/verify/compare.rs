@@ -69,6 +69,15 @@ pub(crate) struct Checksum {
     pub(crate) hash: Rolling,
 }
 
+/// Extends checksums by a line. Logs that agree repeat each step of the slow hash, so the last step
+/// is remembered.
+#[derive(Default)]
+struct Hasher {
+    before: Option<Checksum>,
+    line: Vec<u8>,
+    after: Checksum,
+}
+
 /// A line that is not the same in all logs.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Difference {
@@ -98,14 +107,15 @@ pub(super) fn compare(sources: &mut [impl Lines]) -> Comparison {
     let logs = sources.iter().map(Log::of).collect();
     let mut found = Comparison { logs, from: None, common: Checksum::default(), difference: None };
     let mut lines = vec![Vec::new(); sources.len()];
+    let mut hasher = Hasher::default();
     let mut open: Vec<usize> = (0..sources.len()).collect();
-    open.retain(|at| found.logs[*at].read(&mut sources[*at], &mut lines[*at]));
+    open.retain(|at| found.logs[*at].read(&mut sources[*at], &mut lines[*at], &mut hasher));
     found.from = latest_begin(&found.logs).max(sources.iter().filter_map(Lines::cut).max());
     open.retain(|at| {
         let log = &mut found.logs[*at];
         while log.last_slot.is_some() && log.last_slot < found.from {
             log.skipped += 1;
-            if !log.read(&mut sources[*at], &mut lines[*at]) {
+            if !log.read(&mut sources[*at], &mut lines[*at], &mut hasher) {
                 return false;
             }
         }
@@ -117,9 +127,9 @@ pub(super) fn compare(sources: &mut [impl Lines]) -> Comparison {
             found.difference = Some(difference(found.logs[*first].whole.lines, &open, &lines));
         }
         if found.difference.is_none() && !found.logs.iter().any(|log| log.has_ended) {
-            found.common.take(&lines[*first]);
+            found.common = hasher.extend(found.common, &lines[*first]);
         }
-        open.retain(|at| found.logs[*at].read(&mut sources[*at], &mut lines[*at]));
+        open.retain(|at| found.logs[*at].read(&mut sources[*at], &mut lines[*at], &mut hasher));
     }
     for (log, source) in found.logs.iter_mut().zip(sources) {
         log.torn = source.torn();
@@ -185,10 +195,11 @@ impl Log {
     }
 
     /// Reads the next line; returns `false` if there is none.
-    fn read(&mut self, source: &mut impl Lines, line: &mut Vec<u8>) -> bool {
+    fn read(&mut self, source: &mut impl Lines, line: &mut Vec<u8>, hasher: &mut Hasher) -> bool {
         match source.next(line) {
             Ok(true) => {
-                self.take(line);
+                self.whole = hasher.extend(self.whole, line);
+                self.record_slot(line);
                 return true;
             }
             Ok(false) => self.has_ended = true,
@@ -202,8 +213,7 @@ impl Log {
         self.whole.lines - self.skipped
     }
 
-    fn take(&mut self, line: &[u8]) {
-        self.whole.take(line);
+    fn record_slot(&mut self, line: &[u8]) {
         let slot = slot_of(line);
         let ascends = slot.is_some() && slot > self.last_slot;
         if !ascends && self.disorder.is_none() {
@@ -214,11 +224,17 @@ impl Log {
     }
 }
 
-impl Checksum {
-    fn take(&mut self, line: &[u8]) {
-        self.lines += 1;
-        self.hash.mix(line);
-        self.hash.mix(b"\n");
+impl Hasher {
+    fn extend(&mut self, before: Checksum, line: &[u8]) -> Checksum {
+        if self.before != Some(before) || self.line != line {
+            let mut hash = before.hash;
+            hash.mix(line);
+            hash.mix(b"\n");
+            self.before = Some(before);
+            line.clone_into(&mut self.line);
+            self.after = Checksum { lines: before.lines + 1, hash };
+        }
+        self.after
     }
 }
 
@@ -340,5 +356,16 @@ pub(super) mod tests {
         let sides = vec![(b"1 b".to_vec(), vec![0, 2]), (b"1 c".to_vec(), vec![1])];
         assert_eq!(found.difference, Some(Difference { line: 2, sides }));
         assert_eq!(found.behind(&found.logs[1]), 1);
+    }
+
+    /// Fails if a remembered hash is reused for a different line, or after different lines.
+    #[test]
+    fn hash_of_a_log_does_not_depend_on_other_logs() {
+        let texts = ["0 a\n1 b\n2 c\n", "0 a\n1 x\n2 c\n"];
+        for (log, text) in compare_texts(&texts).logs.iter().zip(texts) {
+            let mut expected = Rolling::default();
+            expected.mix(text.as_bytes());
+            assert_eq!(log.whole.hash, expected, "{text}");
+        }
     }
 }
