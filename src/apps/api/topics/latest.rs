@@ -4,7 +4,6 @@
 //!
 //! Invariant: a page reveals no name that the caller may not read, not even in its cursor.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Deserialize;
@@ -57,10 +56,10 @@ pub(in super::super) struct LatestPage {
     pub(in super::super) log: String,
 }
 
-/// The last change of each name on a page.
+/// The changes on a page, in the order in which they apply.
 #[derive(Default)]
 struct Changes {
-    by_name: BTreeMap<String, (Slot, Change)>,
+    list: Vec<(Slot, Change)>,
     bytes: usize,
 }
 
@@ -86,17 +85,17 @@ impl PageRequest<'_> {
             )));
         }
         let mut page = LatestPage {
-            events: Vec::new(),
+            events: Vec::with_capacity(changes.list.len()),
             deleted: Vec::new(),
             after: read.after.clone(),
             position: read.position.unwrap_or_default().0,
             log: log.to_string(),
             cursor: (!read.is_finished()).then(|| ReadCursor { read, log }.to_string()),
         };
-        for (name, (slot, change)) in changes.by_name {
+        for (slot, change) in changes.into_last_of_each_name() {
             match change {
                 Change::Event(event) => page.events.push((slot, event)),
-                Change::Deletion(_) => page.deleted.push(name),
+                Change::Deletion(deletion) => page.deleted.push(deletion.topic),
             }
         }
         Ok(page)
@@ -113,20 +112,18 @@ impl PageRequest<'_> {
         for queries in 1.. {
             let answer =
                 ask(service, read.query(&self.topics, self.scope)).await.map_err(advise)?;
-            for (slot, change) in read.on_answer(answer).ok_or_else(Error::unexpected)? {
-                if self.caller.may(Access::Read, Area::Topic(change.topic())).is_ok() {
-                    changes.insert(slot, change);
-                }
-            }
-            reservation.cover(changes.bytes + changes.by_name.len() * CHANGE_OVERHEAD_BYTES)?;
+            let mut added = read.on_answer(answer).ok_or_else(Error::unexpected)?;
+            added.retain(|(_, it)| self.caller.may(Access::Read, Area::Topic(it.topic())).is_ok());
+            changes.append(added);
+            reservation.cover(changes.bytes + changes.list.len() * CHANGE_OVERHEAD_BYTES)?;
             let is_full = changes.is_full(self.scope) || queries >= QUERIES_MAX;
             if read.after.is_none() {
                 // A caller that pages with `after` expects no earlier name again.
                 if is_full || read.is_finished() || self.after.is_some() {
                     break;
                 }
-            } else if is_full && let Some(readable) = changes.by_name.keys().next_back() {
-                read.after = Some(readable.clone());
+            } else if is_full && let Some((_, readable)) = changes.list.last() {
+                read.after = Some(readable.topic().to_owned());
                 break;
             }
         }
@@ -143,18 +140,29 @@ fn advise(error: Error) -> Error {
 }
 
 impl Changes {
-    fn insert(&mut self, slot: Slot, change: Change) {
-        if let Change::Event(event) = &change {
-            self.bytes += event.data.bytes.len();
+    fn append(&mut self, mut added: Vec<(Slot, Change)>) {
+        for (_, change) in &added {
+            if let Change::Event(event) = change {
+                self.bytes += event.data.bytes.len();
+            }
         }
-        self.by_name.insert(change.topic().to_owned(), (slot, change));
+        self.list.append(&mut added);
+    }
+
+    /// Returns the last change of each name, sorted by name.
+    fn into_last_of_each_name(mut self) -> Vec<(Slot, Change)> {
+        // Of equal names, the stable sort and `dedup_by` keep the first.
+        self.list.reverse();
+        self.list.sort_by(|(_, one), (_, other)| one.topic().cmp(other.topic()));
+        self.list.dedup_by(|(_, one), (_, other)| one.topic() == other.topic());
+        self.list
     }
 
     fn is_full(&self, scope: Scope) -> bool {
         match scope {
             // A page of keys comes from one answer, so it is atomic by itself.
-            Scope::Keys => !self.by_name.is_empty(),
-            Scope::All => self.by_name.len() >= PAGE_ITEMS_MAX || self.bytes >= PAGE_BYTES,
+            Scope::Keys => !self.list.is_empty(),
+            Scope::All => self.list.len() >= PAGE_ITEMS_MAX || self.bytes >= PAGE_BYTES,
         }
     }
 }
