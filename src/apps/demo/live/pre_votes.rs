@@ -1,7 +1,7 @@
-//! Folds the pre-votes of a node that cannot reach a majority.
+//! Summarizes the repeated pre-votes of a node that cannot reach a majority.
 //!
-//! Such a node asks several times a second. The repetitions would push the fault that caused them
-//! out of the page's history.
+//! Such a node sends pre-votes several times per second. They would push the fault that caused them
+//! out of the live view's history.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -33,7 +33,7 @@ impl PreVotes {
         *count > SHOWN_ROUNDS
     }
 
-    /// Returns the sentence that stands for all repetitions, but only for the first of them.
+    /// Returns the summary for the first repetition, and `None` for later ones.
     pub(super) fn take_sentence(&mut self) -> Option<String> {
         let text = "The pre-vote finds no majority, and repeats. The repetitions are not shown.";
         (!mem::replace(&mut self.is_reported, true)).then(|| text.to_owned())
