@@ -217,7 +217,8 @@ impl SledLog {
         }
         let folder = self.folder.clone();
         let path = folder.join("db");
-        let (name, file_mib) = (path.display(), file_bytes >> 20);
+        let name = path.display();
+        let file_mib = file_bytes >> 20;
         if Space::of(&folder).is_some_and(|space| space.free < needed) {
             tracing::warn!(
                 target: LOG_TARGET,
