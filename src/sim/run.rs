@@ -261,7 +261,7 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 26] = [
+    const FOUND: [(&str, u64); 27] = [
         ("a replacement is older than the store of a node that was just promoted", 72001),
         ("the bytes of a restarted leader keep a follower from voting", 92339),
         ("a rolled-back log gives the members for a newer snapshot", 46913),
@@ -288,6 +288,7 @@ mod tests {
         ("a repaired log loses the count that would reveal a peer's rollback", 3741),
         ("the last copy of an entry is past the end of a peer's archive", 14856),
         ("two old copies are a majority of the smaller cluster that they remember", 24307),
+        ("a new snapshot needs a damaged segment that is no longer scrubbed", 7017836),
     ];
 
     #[test]

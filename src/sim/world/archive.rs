@@ -50,6 +50,16 @@ struct ArchiveState {
     needs_scrub: bool,
 }
 
+impl ArchiveState {
+    /// Discards the conclusions that a new snapshot outdates, and returns the store to write it to.
+    fn begin_snapshot(&mut self) -> &mut DiskArchive {
+        self.snapshots = None;
+        // A restart may have avoided the damage only through the snapshot that this one replaces.
+        self.needs_scrub |= !self.damaged.is_empty();
+        &mut self.store
+    }
+}
+
 /// A planned crash happens within this many file operations: about one snapshot or start.
 const CRASH_OPERATIONS: u32 = 14;
 
@@ -437,9 +447,7 @@ impl ArchiveStore for SimArchive {
 
 impl SnapshotStore for SimArchive {
     fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
-        let mut state = self.state();
-        state.snapshots = None;
-        state.store.store(slot, archive, snapshot)
+        self.state().begin_snapshot().store(slot, archive, snapshot)
     }
 
     fn store_from(
@@ -449,9 +457,7 @@ impl SnapshotStore for SimArchive {
         length: u64,
         write: &mut WriteSnapshot<'_>,
     ) -> Result<(), ArchiveError> {
-        let mut state = self.state();
-        state.snapshots = None;
-        state.store.store_from(slot, archive, length, write)
+        self.state().begin_snapshot().store_from(slot, archive, length, write)
     }
 
     fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {
