@@ -52,7 +52,7 @@ pub(crate) fn draw(report: &Report) -> String {
     }
     text(&mut svg, WIDTH / 2.0, HEIGHT - 8.0, "middle", "#333", "acknowledged writes a second");
     text(&mut svg, 8.0, top - 6.0, "start", "#333", "median, ms");
-    for (system, rows) in &curves {
+    for (index, (system, rows)) in (1..).zip(&curves) {
         let colour = COLOURS.iter().find(|(name, _)| name == system).map_or("black", |it| it.1);
         let points: Vec<String> =
             rows.iter().map(at).map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
@@ -70,9 +70,9 @@ pub(crate) fn draw(report: &Report) -> String {
                 row.case.clients, row.rate, row.p50_ms
             );
         }
-        if let Some((x, y)) = rows.last().map(at) {
-            text(&mut svg, x + 8.0, y + 4.0, "start", colour, system);
-        }
+        // Curves often end close together, so the names form a legend in the right margin.
+        let height = top + 20.0 * f64::from(index);
+        text(&mut svg, WIDTH - right + 6.0, height, "start", colour, system);
     }
     svg + "</svg>\n"
 }
