@@ -15,7 +15,7 @@ import { Reading } from "./reading.js";
 import { Search } from "./search.js";
 import { Session, VERSION } from "./session.js";
 import { Status, announce, dismiss, notify, succeed } from "./status.js";
-import { browser, tab } from "./storage.js";
+import { browser, missedSignOut, tab } from "./storage.js";
 import { ofAction, ofChange, ofSuccess, quoted } from "./texts.js";
 import { forgetUsers, logOfUsers, ownClaims, recordUse } from "./users.js";
 import { folded } from "./words.js";
@@ -30,8 +30,6 @@ $("unloaded").remove();
 for (const part of document.querySelectorAll("body > [hidden]")) part.hidden = false;
 
 let session = new Session(tab.get("session"));
-// A copied tab gets a copy of the storage, and two tabs must not share a session.
-tab.set("session", null);
 // The gateway then also reports if the browser's records belong to another log.
 session.log ??= logOfUsers() ?? browser.get("read")?.log ?? null;
 
@@ -253,6 +251,7 @@ function signedOut() {
   if (!session.keep()) send("bye");
   link.close();
   session = new Session(null);
+  onQueueChanged();
   composer.set("");
   location.reload();
 }
@@ -281,7 +280,7 @@ function beginAnew() {
   $("hiding").close();
   $("projecting").close();
   entry.onAnew();
-  drawWaiting();
+  onQueueChanged();
   link.lose();
 }
 
@@ -308,8 +307,15 @@ function act(action) {
 }
 
 function sendDue() {
+  if (isAdmitted && session.needsHello()) reconnect();
   // The gateway handles lines and claims concurrently, so a line could overtake the claim of its name.
   if (isAdmitted && !entry.isReclaiming) session.due().forEach(send);
+  onQueueChanged();
+}
+
+/** Stores the queue at once, because a browser can end a page without any event. */
+function onQueueChanged() {
+  tab.set("session", session.keep());
   drawWaiting();
 }
 
@@ -384,16 +390,22 @@ addEventListener("beforeunload", event => {
   if (session.keep()) event.preventDefault();
 });
 addEventListener("pagehide", () => {
-  tab.set("session", session.keep());
   if (!session.keep()) send("bye");
   link.close();
 });
+// Back can resume this page from the browser's cache. A reload would fail during an outage.
 addEventListener("pageshow", event => {
-  if (event.persisted) location.reload();
+  if (!event.persisted) return;
+  if (missedSignOut()) {
+    signedOut();
+    return;
+  }
+  // A later page of this tab may have changed the queue and the draft.
+  session.restore(tab.get("session"));
+  composer.set(tab.get("draft") ?? "");
+  reconnect();
+  drawWaiting();
 });
-// A phone discards a frozen page without `pagehide`.
-document.addEventListener("freeze", () => tab.set("session", session.keep()));
-document.addEventListener("resume", () => link.isClosed || tab.set("session", null));
 
 drawReader();
 link.open();

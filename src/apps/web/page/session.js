@@ -6,6 +6,10 @@
 // connection was lost, to any gateway. Lines appear in the log when the log has them, each at its
 // slot.
 //
+// The tab stores the lines without an answer, and its next page sends them in their original session.
+// A duplicated tab does the same, so a page never adds lines to a session that it has not begun: two
+// tabs would give one number to different lines.
+//
 // Votes, questions and other actions are kept in the same way. Each has a random id, and the cluster
 // applies an id once.
 
@@ -20,19 +24,13 @@ const WINDOW = 20;
 const REPEAT = 9 * 60_000;
 
 export class Session {
-  /** Begins a session, or goes on with one that `keep` has returned. */
+  /** Begins a session, with the lines and actions that `keep` has returned, if any. */
   constructor(kept) {
-    this.id = kept?.id ?? randomId();
-    /** The highest number in use. */
-    this.last = kept?.last ?? 0;
-    /** The lines without an answer, in order. */
-    this.outbox = kept?.outbox ?? [];
-    /** The actions without an answer, in order. */
-    this.actions = kept?.actions ?? [];
     /** The log to which all this belongs, as a gateway has identified it. */
-    this.log = kept?.log ?? null;
-    /** Whether a gateway may have seen this session. */
-    this.isUsed = this.last > 0;
+    this.log = null;
+    this.restore(kept);
+    /** The id of the session that the connection carries. */
+    this.connected = null;
     /** How many lines of the outbox this connection has sent. */
     this.sent = 0;
     /** The answered lines that the log does not show yet. */
@@ -41,11 +39,24 @@ export class Session {
     this.next = null;
   }
 
+  /** Begins a new session, and replaces the lines and actions with those that `keep` has returned. */
+  restore(kept) {
+    this.id = randomId();
+    /** The highest number in use. */
+    this.last = 0;
+    /** The lines without an answer, in order. Those of earlier pages have the id of their `session`. */
+    this.outbox = kept?.outbox.map(line => ({ ...line, session: line.session ?? kept.id })) ?? [];
+    /** The actions without an answer, in order. */
+    this.actions = kept?.actions ?? [];
+    this.log ??= kept?.log ?? null;
+  }
+
   /** Begins another session if each line is answered, because the nodes keep the state of this one.
    * Returns the message for the gateway; null if there is nothing to do. */
   rest() {
-    if (!this.isUsed || this.outbox.length) return null;
-    Object.assign(this, { id: randomId(), last: 0, isUsed: false });
+    if (this.outbox.length || (this.last === 0 && this.connected === this.id)) return null;
+    this.last = 0;
+    this.id = this.connected = randomId();
     return { session: this.id };
   }
 
@@ -53,10 +64,22 @@ export class Session {
   hello(name) {
     this.sent = 0;
     for (const it of this.actions) it.isSent = false;
-    const first = this.outbox[0]?.number ?? this.last + 1;
-    const after = this.isUsed ? first - 1 : null;
-    const { id: session, next, log } = this;
+    const [first] = this.outbox;
+    this.connected = first?.session ?? this.id;
+    // With `null`, the nodes may forget the session, although a duplicated tab may still have its lines.
+    const after = first ? first.number - 1 : this.last || null;
+    const { connected: session, next, log } = this;
     return { hello: { page: VERSION, session, after, next, log, name } };
+  }
+
+  /** Whether a line belongs to the session that the connection carries. */
+  isCarried(line) {
+    return (line.session ?? this.id) === this.connected;
+  }
+
+  /** Whether the next line needs a new connection, because it belongs to a different session. */
+  needsHello() {
+    return this.outbox.length > 0 && !this.isCarried(this.outbox[0]);
   }
 
   say(name, text) {
@@ -79,8 +102,7 @@ export class Session {
   /** Returns the messages that can be sent now. */
   due(now = Date.now()) {
     const from = this.sent;
-    this.sent = Math.min(this.outbox.length, WINDOW);
-    this.isUsed ||= this.sent > 0;
+    this.sent = this.outbox.slice(0, WINDOW).filter(it => this.isCarried(it)).length;
     const lines = this.outbox.slice(from, this.sent);
     const actions = this.actions.slice(0, WINDOW).filter(it => !it.isSent);
     for (const it of actions) Object.assign(it, { isSent: true, sentAt: it.sentAt ?? now });
@@ -99,7 +121,7 @@ export class Session {
   /** Handles the answer to a line: the slot that it has in the log, if that is known. Returns
    * the line if it was waiting. */
   onTaken(number, slot) {
-    const at = this.outbox.findIndex(line => line.number === number);
+    const at = this.outbox.findIndex(line => line.number === number && this.isCarried(line));
     if (at < 0) return null;
     const [line] = this.outbox.splice(at, 1);
     this.sent -= 1;
@@ -132,9 +154,10 @@ export class Session {
 
   /** Returns what the next page of this tab needs to go on; null if that is nothing. */
   keep() {
-    const outbox = this.outbox.map(({ number, name, text, from }) => ({ number, name, text, from }));
-    const { id, last, log, actions } = this;
-    return outbox.length || actions.length ? { id, last, log, outbox, actions } : null;
+    const outbox = this.outbox.map(({ session, number, name, text, from }) =>
+      ({ session, number, name, text, from }));
+    const { id, log, actions } = this;
+    return outbox.length || actions.length ? { id, log, outbox, actions } : null;
   }
 }
 

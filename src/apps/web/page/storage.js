@@ -46,11 +46,16 @@ export const browser = new Store("localStorage");
 /** The values of this tab. */
 export const tab = new Store("sessionStorage");
 
+const lastSignOut = () => browser.get("signed-out") ?? "never";
+const signOutAtLoad = lastSignOut();
+
+/** Whether somebody has signed out of this browser since the page was loaded. */
+export const missedSignOut = () => lastSignOut() !== signOutAtLoad;
+
 // A tab that showed another site during a sign-out still has the unsent text of the former user.
-const lastSignOut = browser.get("signed-out") ?? "never";
-if ((tab.get("signed-out") ?? lastSignOut) !== lastSignOut) {
+if ((tab.get("signed-out") ?? signOutAtLoad) !== signOutAtLoad) {
   for (const key of ["draft", "session", "reads"]) tab.set(key, null);
 }
-tab.set("signed-out", lastSignOut);
+tab.set("signed-out", signOutAtLoad);
 
 export const isBlocked = ![browser, tab].every(it => it.set("probe", 1) && it.set("probe", null));

@@ -23,11 +23,11 @@ use super::frames::{FromPage, Hello, Locked, ToPage, VERSION};
 use super::history::{self, HistoryQuery};
 use super::log_id::LogId;
 use super::person::{Person, Request, UserActions, actor, check_own_name, sentence};
-use super::session::Session;
+use super::session::{PendingLine, Session};
 use super::socket::{self, ALIVE, End, Incoming, Out, Outgoing, throttle};
 use super::voter::Voter;
 use crate::apps::web::site;
-use crate::client::{self, ErrorKind, Ticket};
+use crate::client::{self, ErrorKind};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all::{Query, Refusal};
@@ -262,9 +262,9 @@ impl AdmittedPage<'_> {
 
     /// Reports the outcome of the page's own lines.
     async fn answer_lines(self, mut lines: mpsc::Receiver<Submitted>, out: &Out) -> End {
-        while let Some((ticket, refusal)) = lines.recv().await {
-            let number = ticket.number;
-            let (slot, refused) = match ticket.reply().await {
+        while let Some((line, refusal)) = lines.recv().await {
+            let number = line.number;
+            let (slot, refused) = match line.reply().await {
                 Ok(client::Reply { slot, body }) => {
                     let refused = body.as_deref().and_then(Refusal::of_reply);
                     (body.map(|_| slot.0), refused.map(sentence))
@@ -328,7 +328,7 @@ impl AdmittedPage<'_> {
 }
 
 /// A submitted line, with the reason if the gateway has refused it.
-type Submitted = (Ticket, Option<String>);
+type Submitted = (PendingLine, Option<String>);
 
 /// Reads a page's messages, and dispatches them to the tab's handlers.
 struct Reader<'a> {

@@ -78,6 +78,12 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::blocked_storage_and_a_slow_link_work", NEEDS, outages::poor_browser),
         test_if("web::pages::replaced_secrets_are_asked_for_again", NEEDS, secrets::replaced),
         test_if("web::pages::a_repeated_message_stays_queued", NEEDS, unsent::repeated),
+        test_if("web::pages::the_queue_is_stored_at_once", NEEDS, unsent::without_pagehide),
+        test_if(
+            "web::pages::a_duplicated_tab_posts_each_message_once",
+            NEEDS,
+            unsent::duplicated_tab,
+        ),
         test_if("web::pages::renaming_keeps_the_draft", NEEDS, unsent::renamed),
         test_if("web::pages::sign_out_clears_an_absent_tab", NEEDS, unsent::signed_out),
         test_if("web::pages::a_link_signs_nobody_in", NEEDS, sign_in::link),

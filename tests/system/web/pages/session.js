@@ -27,18 +27,25 @@ same("the next slot", session.hello("ann").hello.next, 13);
 const next = new Session(JSON.parse(JSON.stringify(session.keep())));
 same("the next page", [next.hello("ann").hello.session, next.hello("ann").hello.after], [session.id, 1]);
 next.say("bob", "d");
-same("its lines", next.due().map(({ say }) => say[0]), [2, 3, 4]);
+same("the stored lines first", [next.due().map(({ say }) => say[0]), next.needsHello()], [[2, 3], false]);
+const third = new Session(JSON.parse(JSON.stringify(next.keep())));
+same("lines of two pages", third.outbox.map(line => line.session), [session.id, session.id, next.id]);
 next.onTaken(2, 11);
 next.onTaken(2, 11);
+same("an answer for a different session", next.onTaken(1, 12), null);
 next.onTaken(3, null);
-next.onTaken(4, 20);
+same("a new line needs its own session", [next.due(), next.needsHello()], [[], true]);
+const own = next.hello("bob").hello;
+same("which the nodes keep", [own.session === session.id, own.after], [false, 0]);
+same("and numbers anew", next.due(), [{ say: [1, "bob", "d"] }]);
+next.onTaken(1, 20);
 same("nothing to keep", next.keep(), null);
 
 const idle = next.id;
 next.say("bob", "e");
 same("no rest while a line waits", next.rest(), null);
 next.due();
-next.onTaken(5, 21);
+next.onTaken(2, 21);
 same("a rest", [next.rest(), next.id === idle], [{ session: next.id }, false]);
 same("nothing to forget", next.rest(), null);
 same("after a rest", next.hello("bob").hello.after, null);
@@ -58,6 +65,7 @@ same("again, with the same ids", [later.expire(60_000), later.due(60_000)], [[],
 same("a question that the cluster may have forgotten", later.expire(600_000), [{ ask: {} }]);
 
 const twice = new Session(null);
+twice.hello("ann");
 twice.onLines(0, 3, []);
 for (const text of ["ok", "ok"]) twice.say("ann", text);
 twice.due();
@@ -66,6 +74,7 @@ twice.onLines(3, 4, [[3, "ann", "ok"]]);
 same("an equal line that was answered", twice.waiting().map(line => line.number), [2]);
 
 const many = new Session(null);
+many.hello("ann");
 for (let line = 0; line < 50; line += 1) many.say("ann", "x");
 same("a few at a time", many.due().length, 20);
 many.onTaken(1, 0);
