@@ -5,9 +5,8 @@ The gateway does the catching up: later pages repeat the names that have changed
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any
 
-from .errors import Error, Gap
+from .errors import Gap
 from .gateways import Params
 
 
@@ -22,14 +21,6 @@ class StatePage:
     cursor: str | None
     #: On the last page of topics, the position from which a stream has all later changes.
     position: str = ""
-
-
-def state_page(values: dict[str, str], fields: dict[str, Any], has_more: bool) -> StatePage:
-    """Completes a page from the fields of its response."""
-    # A rolling upgrade can leave a gateway that has no cursors. Its pages are of different times.
-    if has_more and "cursor" not in fields:
-        raise Error("unsupported", "reading this many values requires a gateway of 0.11.0 or later")
-    return StatePage(values, fields.get("deleted", []), fields.get("cursor"))
 
 
 def read_state(get_page: Callable[[Params], StatePage]) -> StatePage:

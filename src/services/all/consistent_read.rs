@@ -50,8 +50,6 @@ impl ConsistentRead {
                 return Some(events.into_iter().map(|(at, it)| (at, Change::Event(it))).collect());
             }
             Answer::CatchUp { page, settled } => (settled, page),
-            // The fallback does not say what it omits, and only the end of the log is sure.
-            Answer::Page(page) => (page.end, page),
             _ => return None,
         };
         self.position = Some(page.next);

@@ -297,7 +297,7 @@ pub(crate) struct Page {
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The bytes are not a query, or version 2 is not active. See also [`Query::fallback`].
+    /// The bytes are not a query, or version 2 is not active.
     Unreadable,
     /// Holds the number of an answer that no longer exists.
     Retired,
@@ -587,22 +587,5 @@ impl Query {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Query> {
         decode(bytes)
-    }
-
-    /// Returns the query to send after [`Answer::Unreadable`], which a node that does not know
-    /// version 4 gives during an upgrade. Until that version is active, both mean the same.
-    pub(crate) fn fallback(self) -> Option<Query> {
-        Some(match self {
-            Query::Keys { topics, after } => Query::List { topics, after },
-            Query::Values { topics, after } => Query::Last { topics, after },
-            Query::EventTopics { .. } => {
-                Query::List { topics: Selection(Vec::new()), after: String::new() }
-            }
-            Query::Current { topics, cursor, limit, .. } => Query::Read { topics, cursor, limit },
-            Query::CatchUp { topics, from, .. } => {
-                Query::Read { topics, cursor: Cursor::at(from), limit: u32::MAX }
-            }
-            _ => return None,
-        })
     }
 }

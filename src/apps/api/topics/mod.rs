@@ -14,20 +14,15 @@ use super::service::{ServiceClient, decode};
 use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, Selection};
 
 /// Sends a query about topics. An answer that refuses the query becomes an error.
-pub(super) async fn ask(service: &ServiceClient, mut query: Query) -> Result<Answer, Error> {
-    let unsupported = || {
-        Code::Unsupported.with(
+pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
+    match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
+        Answer::Unreadable => Err(Code::Unsupported.with(
             "topics and `since_ms` are unavailable until the cluster finishes upgrading to service \
              version 2; upgrade all members and make sure that they are running",
-        )
-    };
-    loop {
-        match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
-            Answer::Unreadable => query = query.fallback().ok_or_else(unsupported)?,
-            Answer::Gone { first } => return Err(Error::events_gone(first)),
-            Answer::EventTopic => return Err(Refusal::EventTopic.into()),
-            answer => return Ok(answer),
-        }
+        )),
+        Answer::Gone { first } => Err(Error::events_gone(first)),
+        Answer::EventTopic => Err(Refusal::EventTopic.into()),
+        answer => Ok(answer),
     }
 }
 

@@ -250,13 +250,11 @@ impl KvClient {
         Ok(found)
     }
 
-    async fn query(&self, mut query: Query) -> Result<Answer, Error> {
-        loop {
-            match codec::decode(&self.wait_for(self.session.query(query.encode())).await?) {
-                Ok(Answer::Unreadable) => query = query.fallback().ok_or(Error::Unsupported)?,
-                Ok(answer) => return Ok(answer),
-                Err(_) => return Err(Error::Unreadable),
-            }
+    pub(super) async fn query(&self, query: Query) -> Result<Answer, Error> {
+        match codec::decode(&self.wait_for(self.session.query(query.encode())).await?) {
+            Ok(Answer::Unreadable) => Err(Error::Unsupported),
+            Ok(answer) => Ok(answer),
+            Err(_) => Err(Error::Unreadable),
         }
     }
 

@@ -123,18 +123,6 @@ def reads_restart_after_a_gap() -> None:
         client.delete(key)
 
 
-def gateways_without_cursors() -> None:
-    """Fails if a gateway of 0.10.0 can cut a read short, or cannot serve a single page."""
-    page = '{"keys": [{"key": "a", "slot": 1, "value": "1"}], "next": NEXT}'
-    with proxied() as reader:
-        Proxy.refusal = lambda *_: (200, page.replace("NEXT", "null"))
-        assert reader.get_prefix("") == {"a": "1"}
-        Proxy.refusal = lambda *_: (200, page.replace("NEXT", '"a"'))
-        with raises(Error) as caught:
-            reader.get_prefix("")
-    assert caught.error.code == "unsupported"
-
-
 def lost_response() -> None:
     """Fails if a retried `put` is applied twice."""
     responses = iter([False])
@@ -212,5 +200,5 @@ def first_example() -> None:
 
 
 run(conditions, if_last_none, keys_and_event_topics)
-run(reads_return_one_state, reads_restart_after_a_gap, gateways_without_cursors)
+run(reads_return_one_state, reads_restart_after_a_gap)
 run(lost_response, invalid_arguments, foreign_responses, full_store, first_example)
