@@ -5,6 +5,7 @@ limit. This transport shortens each of those timeouts to the time that the call 
 """
 
 import math
+import ssl
 import time
 from typing import Any
 
@@ -33,7 +34,10 @@ class DeadlineTransport(httpx.HTTPTransport):
             self._limit_operations(details["return_value"])
 
     def _limit_operations(self, stream: Any) -> None:
-        """Wraps the blocking methods of a new `httpcore.NetworkStream`."""
+        """Wraps the blocking methods of a new `httpcore.NetworkStream`.
+
+        The wrappers keep the signatures, because httpcore passes arguments by name and by position.
+        """
         read, write, start_tls = stream.read, stream.write, stream.start_tls
 
         def limited_read(max_bytes: int, timeout: float | None = None) -> Any:
@@ -43,8 +47,12 @@ class DeadlineTransport(httpx.HTTPTransport):
             for start in range(0, len(buffer), WRITE_BYTES_MAX):
                 write(buffer[start : start + WRITE_BYTES_MAX], self._shortened(timeout))
 
-        def limited_start_tls(timeout: float | None = None, **options: Any) -> Any:
-            return start_tls(timeout=self._shortened(timeout), **options)
+        def limited_start_tls(
+            ssl_context: ssl.SSLContext,
+            server_hostname: str | None = None,
+            timeout: float | None = None,
+        ) -> Any:
+            return start_tls(ssl_context, server_hostname, self._shortened(timeout))
 
         stream.read = limited_read
         stream.write = limited_write

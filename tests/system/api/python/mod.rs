@@ -27,6 +27,11 @@ pub(super) fn tests() -> Vec<Trial> {
         }),
         test_if("api::python::put_and_get_work", &python, || checks("kv.py", *PROGRAM)),
         test_if("api::python::calls_fail_over", &python, || checks("failover.py", *PROGRAM)),
+        test_if(
+            "api::python::https_works_through_a_proxy",
+            &[Program(PYTHON), Program("openssl")],
+            || checks("https.py", *PROGRAM),
+        ),
         test_if("api::python::clients_outlast_forks", &python, || checks("forks.py", *PROGRAM)),
         test_if("api::python::programs_end_cleanly", &python, || checks("shutdown.py", *PROGRAM)),
         test_if("api::python::workers_handle_jobs", &python, || checks("workers.py", *PROGRAM)),
