@@ -41,7 +41,7 @@ pub(crate) const ROOM: u8 = b'r';
 pub(crate) const TOPIC: u8 = b't';
 
 /// What a subscriber that may not read topics gets in place of the first such entry of a page. It
-/// decodes as nothing, and tells a watch of keys that it misses changes.
+/// tells a watch or a gateway that it misses changes.
 pub(crate) const TOPICS_DENIED: &[u8] = &[TOPIC, b'?'];
 
 /// The tag of a command with a deadline.

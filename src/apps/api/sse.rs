@@ -97,11 +97,12 @@ impl Output {
         self.sender.reserve().await.ok().map(drop)
     }
 
-    /// Sends `unavailable` for each failure to reach a majority, and `available` on recovery.
+    /// Sends `unavailable` for each failure to read from the cluster, and `available` on recovery.
     pub(super) async fn report(&self, is_available: bool) -> Option<()> {
         let was_unavailable = self.is_unavailable.swap(!is_available, Ordering::Relaxed);
-        let message = "this gateway cannot reach a majority of the cluster, so events may be \
-                       missing; wait, or resume the stream on a different gateway";
+        let message = "this gateway cannot reach a majority of the cluster, or the nodes deny it \
+                       access, so events are delayed; wait, or resume the stream on a different \
+                       gateway";
         match (is_available, was_unavailable) {
             (true, false) => Some(()),
             (true, true) => self.send_named("available", &json!({})).await,

@@ -6,7 +6,8 @@
 //! counts once against the gateway's [`Budget`], however many streams share it.
 //!
 //! A subscription cannot distinguish an idle log from a lost majority. The feed therefore also
-//! sends periodic queries, and streams report `unavailable` when those time out.
+//! sends periodic queries, and streams report `unavailable` when those time out. A stream also
+//! reports that while it cannot read its next page, for example because the nodes deny the read.
 //!
 //! A stream begins with its position, unless the client has named one. A quiet stream sends it now
 //! and then, so that a client resumes near the log's end.
@@ -16,6 +17,7 @@
 
 use std::fmt::Write;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -70,7 +72,7 @@ pub(super) trait Source: Send + Sync + 'static {
     /// Returns the feed that all sources of this type, and with this form of ids, share.
     fn feed<'a>(&self, gateway: &'a Gateway) -> &'a Feed;
     /// Decodes an archive entry for the feed, and so for all sources of this type.
-    fn decode(&self, gateway: &Gateway, entry: &Entry) -> Vec<Item>;
+    fn decode(&self, gateway: &Gateway, entry: &Entry) -> Result<Vec<Item>, Denied>;
     /// Whether the stream gets the items of the feed that have this [`Item::topic`].
     fn wants(&self, topic: &[u8]) -> bool;
     /// Returns the name of the log as the ids carry it; `None` if they are plain slots.
@@ -84,6 +86,9 @@ pub(super) trait Source: Send + Sync + 'static {
     /// Reads the stream's first items from a slot on.
     fn read<'a>(&'a self, gateway: &'a Gateway, from: Slot) -> BoxFuture<'a, Result<Batch, Error>>;
 }
+
+/// The node has left entries out of a page, because the gateway lacks the permission to read them.
+pub(super) struct Denied;
 
 /// An event of a stream.
 #[derive(Debug)]
@@ -128,6 +133,8 @@ struct Stream {
     gateway: Arc<Gateway>,
     source: Arc<dyn Source>,
     output: Output,
+    /// Whether the last read of a page has failed, and is being retried.
+    is_stalled: AtomicBool,
 }
 
 /// The progress of a stream.
@@ -150,19 +157,23 @@ pub(super) async fn open(
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let end = timeout_at(deadline, source.service(&gateway)?.end_of_log()).await;
     let end = end.ok().and_then(Result::ok);
-    if let (Some(from), Some((log, end))) = (begin.named(), &end) {
-        from.check(log, Some(*end))?;
-        // A refusal of the first page becomes the status, which ends a client's attempts.
+    let mut log = end.as_ref().map(|(log, _)| log.clone());
+    if let (Some(from), Some((current_log, end))) = (begin.named(), &end) {
+        from.check(current_log, Some(*end))?;
         if from.slot < *end
             && let Ok(Err(error)) = timeout_at(deadline, source.read(&gateway, from.slot)).await
-            && error.error != Code::Unavailable
         {
-            return Err(error);
+            // A refusal of the first page becomes the status, which ends a client's attempts.
+            if error.error != Code::Unavailable {
+                return Err(error);
+            }
+            // A client would take the header for the end of the outage, and never time out.
+            log = None;
         }
     }
-    let log = end.as_ref().map(|(log, _)| log.clone());
     let mut response = sse::respond(gateway, caller, permit, move |gateway, output| async move {
-        Stream { gateway, source: Arc::new(source), output }.run(begin, end).await
+        let stream = Stream { gateway, source: Arc::new(source), output, is_stalled: false.into() };
+        stream.run(begin, end).await
     });
     if let Some(log) = log {
         log.add_to(response.headers_mut());
@@ -243,7 +254,10 @@ impl Stream {
             loop {
                 has_majority.changed().await.ok()?;
                 let is_available = *has_majority.borrow_and_update();
-                self.output.report(is_available).await?;
+                // A majority does not end a stall, which `catch_up` reports by itself.
+                if !self.is_stalled.load(Ordering::Relaxed) {
+                    self.output.report(is_available).await?;
+                }
             }
         };
         tokio::select! {
@@ -292,6 +306,7 @@ impl Stream {
                 // The budget is full. A stream can wait for longer than a call.
                 Err(error) if error.error == Code::Limit => continue,
                 Err(error) if error.error == Code::Unavailable => {
+                    self.is_stalled.store(true, Ordering::Relaxed);
                     self.output.report(false).await?;
                     sleep(RETRY_DELAY).await;
                     continue;
@@ -299,6 +314,7 @@ impl Stream {
                 Err(error) => return self.output.fail(&error).await,
             };
             progress.cursor.log = Some(log);
+            self.is_stalled.store(false, Ordering::Relaxed);
             self.output.report(true).await?;
             progress.advance(chunk.slots.end, chunk.events.last().map(|(slot, ..)| *slot));
             self.output.send(chunk.bytes).await?;
@@ -397,14 +413,15 @@ impl Feed {
         let service = source.service(gateway).ok()?;
         let client = service.open(Duration::ZERO);
         let log = Mutex::new(log);
-        let encode = |page: client::Page| {
-            let items = page.entries.iter().flat_map(|entry| source.decode(gateway, entry));
-            let slots = page.first..page.next;
+        let encode = |page: &client::Page| {
+            let mut items = Vec::new();
+            for entry in &page.entries {
+                items.extend(source.decode(gateway, entry).ok()?);
+            }
             let log = lock(&log);
             let reservation = gateway.budget.reservation();
-            // If the budget is full, the streams find these slots missing, and read them as pages.
-            Chunk::new(slots, items.collect(), source.log_in_ids(&log), Slot(0), reservation)
-                .unwrap_or_else(|_| Chunk::empty(page.next))
+            Chunk::new(page.first..page.next, items, source.log_in_ids(&log), Slot(0), reservation)
+                .ok()
         };
         tokio::select! {
             ended = self.publish_chunks(&client, from, encode) => ended,
@@ -427,13 +444,16 @@ impl Feed {
         &self,
         client: &Client,
         from: Slot,
-        encode: impl Fn(client::Page) -> Chunk,
+        encode: impl Fn(&client::Page) -> Option<Chunk>,
     ) -> Option<()> {
         let mut pages = client.subscribe(from).await.ok()?;
         let mut used_at = Instant::now();
         while !client.refusal().is_some_and(|refusal| refusal.is_final) {
             let chunk = match timeout(RETRY_DELAY, pages.recv()).await {
-                Ok(page) => Some(encode(page?)),
+                // If entries are denied or the budget is full, the streams find these slots
+                // missing, and read them as pages.
+                Ok(Some(page)) => Some(encode(&page).unwrap_or_else(|| Chunk::empty(page.next))),
+                Ok(None) => return None,
                 Err(_) => None,
             };
             let mut running = lock(&self.running);

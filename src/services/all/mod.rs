@@ -88,7 +88,10 @@ pub(crate) fn logged(entry: &Entry) -> Option<String> {
         service_tag::LOCK => lock::logged(&inner()),
         service_tag::POLL => poll::logged(&inner()),
         service_tag::TOPIC => {
-            let (what, topic) = match topics::Change::decode(&entry.body)? {
+            let topics::TopicEntry::Change(change) = topics::TopicEntry::decode(&entry.body) else {
+                return None;
+            };
+            let (what, topic) = match change {
                 topics::Change::Event(event) => ("event", event.topic),
                 topics::Change::Deletion(deletion) => ("deletion", deletion.topic),
             };

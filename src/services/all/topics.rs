@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::IdempotencyKey;
 use super::{Actor, Reply};
 use crate::paxos::Slot;
-use crate::wire::service_tag::TOPIC;
+use crate::wire::service_tag::{TOPIC, TOPICS_DENIED};
 use crate::wire::{codec, frame};
 
 /// The limit of topics. From version 3 on, names that have few may exceed it by a fifth. So they
@@ -51,6 +51,9 @@ pub(crate) const PRODUCER_TTL_MS: u64 = 60 * 60 * 1000;
 
 /// The longest time for which a reader with a position gets a replaced value: one minute.
 pub(crate) const REPLACED_TTL_MS: u64 = 60 * 1000;
+
+/// What a subscriber gets in place of an event that was deleted or has expired.
+pub(crate) const WITHHELD: &[u8] = &[TOPIC];
 
 /// A command for topics. Only admins may send it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -235,6 +238,19 @@ pub(crate) struct Deletion {
 pub(crate) enum Change {
     Event(Event),
     Deletion(Deletion),
+}
+
+/// What an entry of the archive or of a subscription means to a reader of topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TopicEntry {
+    Change(Change),
+    /// An event that nobody can read any more. A later change supersedes it, so readers skip it.
+    Withheld,
+    /// Stands for all changes in its page, which the node does not permit this client to read. A
+    /// reader must not move past that page until it has got them in a different way.
+    Denied,
+    /// An entry of a different service.
+    Unrelated,
 }
 
 /// A list of topic names. A name that ends in `*` stands for all names with that beginning.
@@ -517,13 +533,20 @@ impl Deletion {
     }
 }
 
-impl Change {
-    /// Decodes an archive entry; `None` if it is not of topics.
-    pub(crate) fn decode(entry: &[u8]) -> Option<Change> {
-        let event = Event::decode(entry).map(Change::Event);
-        event.or_else(|| Deletion::decode(entry).map(Change::Deletion))
+impl TopicEntry {
+    pub(crate) fn decode(entry: &[u8]) -> TopicEntry {
+        match entry {
+            WITHHELD => TopicEntry::Withheld,
+            TOPICS_DENIED => TopicEntry::Denied,
+            _ => Event::decode(entry)
+                .map(Change::Event)
+                .or_else(|| Deletion::decode(entry).map(Change::Deletion))
+                .map_or(TopicEntry::Unrelated, TopicEntry::Change),
+        }
     }
+}
 
+impl Change {
     pub(crate) fn topic(&self) -> &str {
         match self {
             Change::Event(Event { topic, .. }) | Change::Deletion(Deletion { topic, .. }) => topic,

@@ -6,6 +6,7 @@ mod comparison;
 mod conditions;
 mod connections;
 mod deadlines;
+mod denied_streams;
 mod examples;
 mod gaps;
 pub(crate) mod http_client;
@@ -61,6 +62,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::chat_and_poll_clusters_serve_their_routes", single_services),
         test("api::without_a_majority_calls_fail_and_streams_wait", no_majority),
         test("api::streams_report_a_lost_majority_and_recover", outages::streams),
+        test("api::streams_deliver_the_events_that_their_gateway_was_denied", denied_streams::run),
         test("api::pages_that_are_read_together_all_arrive", outages::burst),
         test("api::queueing_delay_is_not_reported_as_an_outage", outages::long_queue),
         test("api::the_page_and_the_api_share_names_polls_and_hidden_lines", page::run),

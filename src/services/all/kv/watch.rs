@@ -110,9 +110,11 @@ impl Watch {
     }
 
     fn on_entry(&mut self, entry: &Entry) {
-        let change = topics::Change::decode(&entry.body);
-        let selected = change.filter(|change| self.selection.contains(change.topic()));
-        self.received.extend(selected.map(|change| (entry.slot, change)));
+        if let topics::TopicEntry::Change(change) = topics::TopicEntry::decode(&entry.body)
+            && self.selection.contains(change.topic())
+        {
+            self.received.push((entry.slot, change));
+        }
     }
 
     /// Queues the received changes of keys. Changes nothing before its last `await`.

@@ -181,7 +181,8 @@ fn a_replaced_value_expires_a_minute_after_its_replacement() {
     let snapshot = node.all.snapshot();
     node.all.restore(&snapshot);
     let entry = node.archive.entry(second).expect("an entry");
-    assert_eq!(topics::Event::decode(&node.all.shown(second, entry)), None, "the clock is lost");
+    let shown = topics::TopicEntry::decode(&node.all.shown(second, entry));
+    assert_eq!(shown, topics::TopicEntry::Withheld, "the clock is lost");
 }
 
 /// Fails if a value that was replaced while log time was ahead stays until that time.

@@ -41,11 +41,7 @@ use super::hashed::hash_of;
 use super::history::History;
 use crate::paxos::Slot;
 use crate::rsm::{Archive, HashFunction};
-use crate::services::all::topics::{Event, EventHead, Origin, ProducerId};
-use crate::wire::service_tag::TOPIC;
-
-/// What a subscriber gets in place of an event that it may not read. It decodes as nothing.
-const WITHHELD: &[u8] = &[TOPIC];
+use crate::services::all::topics::{Event, EventHead, Origin, ProducerId, WITHHELD};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Topics {
