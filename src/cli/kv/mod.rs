@@ -150,7 +150,8 @@ struct ListArgs {
 /// Print the current values, and then each change.
 ///
 /// Each line is `put KEY VALUE` or `del KEY`. Newlines and other control characters in a value are
-/// printed as `\u{..}`; use --json to get the exact text.
+/// printed as `\u{..}`; use --json to get the exact text. Event topics are skipped, so a register
+/// that becomes one is printed as `del`.
 ///
 /// Once started, `watch` continues through leader failures and outages. If retention removes
 /// changes before they are received, it skips to the current state and prints the differences.

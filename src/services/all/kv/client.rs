@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::all::consistent_read::ConsistentRead;
 use crate::services::all::topics::{
-    Action, Answer, Change, Command, Data, Query, Refusal, SELECTED_MAX, Scope, Selection, Write,
+    Action, Answer, Change, Command, Data, Query, Refusal, Scope, Selection, Write,
 };
 use crate::services::all::{self, Actor, Proof, Reply};
 use crate::wire::codec;
@@ -235,19 +235,6 @@ impl KvClient {
             }
         }
         Ok(Values { values, changes_from: read.position.unwrap_or_default() })
-    }
-
-    /// Returns those of these names that belong to event topics.
-    pub(super) async fn event_topics(&self, names: &[String]) -> Result<Vec<String>, Error> {
-        let mut found = Vec::new();
-        for names in names.chunks(SELECTED_MAX) {
-            let query = Query::EventTopics { topics: Selection(names.to_vec()) };
-            let Answer::Topics { topics, .. } = self.query(query).await? else {
-                return Err(Error::Unreadable);
-            };
-            found.extend(topics.into_iter().map(|(name, _)| name));
-        }
-        Ok(found)
     }
 
     pub(super) async fn query(&self, query: Query) -> Result<Answer, Error> {

@@ -1,11 +1,13 @@
 //! Watches keys: reads their current values, and then follows the log from that point.
 //!
-//! The log does not tell a subscriber the kind of a name, so the watch asks the cluster about each
-//! name that it does not know as a key.
+//! A subscription does not tell a value from a plain event, which makes a register an event topic.
+//! It therefore only announces which names have changed, and the watch reads those changes with the
+//! query that a prefix read uses.
 //!
 //! Invariant: the slots that a watch reports for one key only increase.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -15,9 +17,9 @@ use super::client::Values;
 use super::{Error, KeyValue, KvClient};
 use crate::client::Page;
 use crate::paxos::Slot;
-use crate::services::all::topics::{self, Selection};
-use crate::wire::client::Entry;
-use crate::wire::service_tag::TOPICS_DENIED;
+use crate::services::all::topics::{
+    self, Answer, Query, SELECTED_MAX, Scope, Selection, TopicEntry,
+};
 
 /// The minimum time between two snapshots, in case subscriptions keep failing immediately.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -28,7 +30,7 @@ const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 pub enum Change {
     /// The key has this value.
     Put(KeyValue),
-    /// This key was deleted.
+    /// This key was deleted, or a plain append has made this register an event topic.
     Delete(String),
 }
 
@@ -42,10 +44,17 @@ pub struct Watch {
     client: KvClient,
     selection: Selection,
     pages: mpsc::Receiver<Page>,
-    /// The changes of the selected names that have arrived, including those of event topics.
-    received: Vec<(Slot, topics::Change)>,
+    unread: Option<Unread>,
     snapshot_at: Instant,
     changes: ChangeQueue,
+}
+
+/// The changes that the subscription has announced, and that the watch has not read yet.
+#[derive(Debug)]
+struct Unread {
+    slots: Range<Slot>,
+    /// Covers the changed names. The cost of a query grows with the number of keys that it selects.
+    topics: Selection,
 }
 
 /// The current values, and a subscription that includes all later changes.
@@ -69,14 +78,7 @@ impl Watch {
         client.timeout = Duration::MAX;
         let mut changes = ChangeQueue::default();
         changes.on_snapshot(values);
-        Ok(Watch {
-            client,
-            selection,
-            pages,
-            received: Vec::new(),
-            snapshot_at: Instant::now(),
-            changes,
-        })
+        Ok(Watch { client, selection, pages, unread: None, snapshot_at: Instant::now(), changes })
     }
 
     /// Waits for the next change, without a timeout. This method is cancel safe.
@@ -89,46 +91,71 @@ impl Watch {
             if let Some(change) = self.changes.pending.pop_front() {
                 return Ok(change);
             }
-            if !self.received.is_empty() {
-                self.queue_received().await?;
+            if self.unread.is_some() {
+                self.read_changes().await?;
                 continue;
             }
             let page = tokio::select! {
                 page = self.pages.recv() => page,
                 cause = self.client.permanent_rejection() => return Err(Error::Rejected(cause)),
             };
-            match page {
-                // The certificate was removed from the readers, so the query fails with the cause.
-                Some(page) if page.entries.iter().any(|entry| entry.body == TOPICS_DENIED) => {
-                    self.skip_to_current_state().await?;
-                }
-                Some(page) => page.entries.iter().for_each(|entry| self.on_entry(entry)),
-                // A subscription ends only at history that is no longer readable.
-                None => self.skip_to_current_state().await?,
+            // A subscription ends only at history that is no longer readable.
+            let Some(page) = page else {
+                self.skip_to_current_state().await?;
+                continue;
+            };
+            self.on_page(&page);
+            // One query serves all pages that have arrived.
+            for _ in 0..self.pages.len() {
+                let Ok(page) = self.pages.try_recv() else { break };
+                self.on_page(&page);
             }
         }
     }
 
-    fn on_entry(&mut self, entry: &Entry) {
-        if let topics::TopicEntry::Change(change) = topics::TopicEntry::decode(&entry.body)
-            && self.selection.contains(change.topic())
-        {
-            self.received.push((entry.slot, change));
+    fn on_page(&mut self, page: &Page) {
+        for entry in &page.entries {
+            let name = match TopicEntry::decode(&entry.body) {
+                TopicEntry::Change(it) if self.selection.contains(it.topic()) => {
+                    Some(it.topic().to_owned())
+                }
+                TopicEntry::Change(_) | TopicEntry::Withheld | TopicEntry::Unrelated => continue,
+                // Any key may have changed. While the denial lasts, the query fails with its cause.
+                TopicEntry::Denied => None,
+            };
+            let unread = self.unread.get_or_insert_with(|| Unread {
+                slots: entry.slot..page.next,
+                topics: Selection(Vec::new()),
+            });
+            unread.slots.end = page.next;
+            match name {
+                Some(name) if unread.topics.contains(&name) => (),
+                Some(name) if unread.topics.0.len() < SELECTED_MAX => unread.topics.0.push(name),
+                _ => unread.topics = self.selection.clone(),
+            }
         }
     }
 
-    /// Queues the received changes of keys. Changes nothing before its last `await`.
-    async fn queue_received(&mut self) -> Result<(), Error> {
-        let names: BTreeSet<&str> = self.received.iter().map(|(_, it)| it.topic()).collect();
-        let unknown = names.into_iter().filter(|name| !self.changes.slots.contains_key(*name));
-        let unknown: Vec<String> = unknown.map(str::to_owned).collect();
-        let event_topics = self.client.event_topics(&unknown).await?;
-        for (slot, change) in self.received.drain(..) {
+    /// Queues a page of the unread changes. Changes nothing before its last `await`.
+    async fn read_changes(&mut self) -> Result<(), Error> {
+        let Some(Unread { slots, topics }) = &mut self.unread else { return Ok(()) };
+        let query =
+            Query::CatchUp { topics: topics.clone(), scope: Scope::Keys, from: slots.start };
+        let page = match self.client.query(query).await? {
+            Answer::CatchUp { page, .. } => page,
+            Answer::Gone { .. } => return self.skip_to_current_state().await,
+            _ => return Err(Error::Unreadable),
+        };
+        // A later change would overtake those of the names that this query has not selected.
+        for (slot, change) in page.changes.into_iter().filter(|(slot, _)| slots.contains(slot)) {
             match change {
-                topics::Change::Event(event) if event_topics.contains(&event.topic) => (),
                 topics::Change::Event(event) => self.changes.on_put(KeyValue::new(slot, event)),
                 topics::Change::Deletion(deletion) => self.changes.on_delete(deletion.topic),
             }
+        }
+        slots.start = page.next;
+        if page.next >= slots.end.min(page.end) {
+            self.unread = None;
         }
         Ok(())
     }
@@ -138,6 +165,7 @@ impl Watch {
         let Snapshot { values, pages } = Snapshot::read(&self.client, &self.selection).await?;
         self.changes.on_snapshot(values);
         self.pages = pages;
+        self.unread = None;
         self.snapshot_at = Instant::now();
         Ok(())
     }

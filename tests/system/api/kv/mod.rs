@@ -9,6 +9,7 @@ mod rates;
 mod routes;
 mod upgrade;
 mod values;
+mod watches;
 
 use std::process::Command;
 
@@ -27,6 +28,7 @@ pub(super) fn tests() -> Vec<Trial> {
         routes::tests(),
         upgrade::tests(),
         values::tests(),
+        watches::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

@@ -53,6 +53,7 @@ def keys_and_event_topics() -> None:
             call()
         assert (caught.error.code, caught.error.may_have_applied) == (code, False)
     assert client.get_prefix("kinds/") == {"kinds/key": "", "kinds/register": "1"}
+    assert first_watch_result(client, "kinds/")["kinds/events"] == 1
     assert history("kinds/events") == [1]
 
     client.append("kinds/key", 2, keep=True)
