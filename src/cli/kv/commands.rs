@@ -227,6 +227,7 @@ impl From<Error> for Failure {
             | Error::EventTopic(_) => Status::Usage,
             Error::TooManyKeys | Error::TotalSizeExceeded => Status::Disk,
             Error::NoService(_) | Error::Unsupported | Error::Unreadable => Status::Config,
+            Error::Unfinished(_) => Status::Unavailable,
             Error::Rejected(rejection) => unanswered::status(rejection),
             Error::Client(error) => {
                 unanswered::status_of_kind(error.kind()).unwrap_or(Status::Unavailable)

@@ -92,7 +92,7 @@ enum ValueType {
 /// matches. All values are from one moment, however many there are.
 ///
 /// Exit status: 1 if the key does not exist; 64 if KEY is an event topic; 69 if the cluster did not
-/// respond.
+/// respond, or if reading the prefix took longer than --connect-timeout.
 #[derive(clap::Args)]
 struct GetArgs {
     /// Key to read

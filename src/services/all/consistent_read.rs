@@ -2,8 +2,8 @@
 //!
 //! The pages of last events come from different times. The reader therefore goes on to read the
 //! changes from the time of the first page to that of the last, and applies them. That range is
-//! fixed, so writers cannot keep the read from finishing. It grows only to reach a deletion whose
-//! events the reader can no longer get.
+//! fixed, so writers cannot keep the read from finishing. It grows only if the reader passes an
+//! event that was deleted or has expired since, and then up to the change that supersedes it.
 
 use super::topics::{Answer, Change, Query, Scope, Selection};
 use crate::paxos::Slot;

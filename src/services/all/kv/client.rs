@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Error, KeyValue, Watch, check_key, check_value, select_prefix};
 use crate::client::{self, Client, ErrorKind, Options, Refused};
@@ -112,7 +112,8 @@ impl KvClient {
     ///
     /// # Errors
     ///
-    /// Fails if the prefix is invalid, or if the cluster is unavailable.
+    /// Fails if the prefix is invalid, if the cluster is unavailable, or if the whole read takes
+    /// longer than the timeout.
     pub async fn get_prefix(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
         Ok(self.read_values(&select_prefix(prefix)?).await?.values.into_values().collect())
     }
@@ -188,7 +189,7 @@ impl KvClient {
     ///
     /// # Errors
     ///
-    /// Fails if the prefix is invalid, or if the cluster is unavailable.
+    /// Fails as [`get_prefix`](KvClient::get_prefix) does.
     pub async fn watch(&self, prefix: &str) -> Result<Watch, Error> {
         let selection = select_prefix(prefix)?;
         // A session has only one subscription, so each watch needs its own.
@@ -219,7 +220,12 @@ impl KvClient {
     pub(super) async fn read_values(&self, selection: &Selection) -> Result<Values, Error> {
         let mut read = ConsistentRead::after(String::new());
         let mut values = BTreeMap::new();
+        let started_at = Instant::now();
         while !read.is_finished() {
+            // Each query has its own timeout, which tells an outage from a read that cannot finish.
+            if read.position.is_some() && started_at.elapsed() > self.timeout {
+                return Err(Error::Unfinished(self.timeout));
+            }
             let answer = self.query(read.query(selection, Scope::Keys)).await?;
             // Retention has removed changes that came during the read.
             if matches!(answer, Answer::Gone { .. }) {

@@ -68,6 +68,13 @@ pub enum Error {
     /// No response arrived within this time.
     #[error("no quorum responded within {}", humantime::format_duration(*.0))]
     TimedOut(Duration),
+    /// The cluster responded, but a prefix read needed more than this time for all its pages.
+    #[error(
+        "the read did not finish within {}, because the keys change too fast or the connection is \
+         too slow; read a longer prefix, or allow more time",
+        humantime::format_duration(*.0)
+    )]
+    Unfinished(Duration),
     /// The session cannot be used, or the cluster is out of disk space.
     #[error(transparent)]
     Client(#[from] client::Error),
@@ -94,6 +101,7 @@ impl Error {
             | Error::Conflict { .. }
             | Error::TooManyKeys
             | Error::TotalSizeExceeded
+            | Error::Unfinished(_)
             | Error::Unsupported => false,
         }
     }

@@ -3,12 +3,14 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use indelible::paxos::NodeId;
-use indelible::services::kv::Change;
+use indelible::services::kv::{Change, Error, KvClient};
 use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;
 use rexpect::session::{PtySession, spawn_command};
@@ -18,13 +20,15 @@ use tokio::time::timeout;
 use super::prefix_readers::{Pairs, PrefixReader};
 use super::{kv, open_client};
 use crate::api::clients::PYTHON;
+use crate::api::gaps::cut;
 use crate::api::http_client::{ApiGateway, Http};
 use crate::api::python::Installed;
 use crate::api::{formatted, running};
 use crate::support::exit::USAGE;
 use crate::support::need::Need::{Program, Released};
 use crate::support::released;
-use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, test, test_if};
+use crate::support::throttle::Throttle;
+use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, test, test_if, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     let old = released::newest();
@@ -42,6 +46,7 @@ pub(super) fn tests() -> Vec<Trial> {
             &[Released(old)],
             || consistency(old.program),
         ),
+        test("api::kv::slow_prefix_reads_time_out_except_in_a_running_watch", slow_reads),
         test("api::kv::prefix_reads_have_the_documented_formats", formats),
         test("api::kv::prefix_deletion_asks_and_skips_changed_keys", confirmation),
         test("api::kv::prefix_deletion_needs_the_flag_and_a_prefix", safeguards),
@@ -191,6 +196,41 @@ async fn consistency(node_program: &str) -> Result<(), Failed> {
         Ok(())
     };
     tokio::try_join!(writing, reading).map(drop)
+}
+
+/// Over a slow link, each page arrives within the timeout, but all pages together cannot. Fails if
+/// such a read ignores its timeout, or if that timeout ends a watch that skips to the current state.
+async fn slow_reads() -> Result<(), Failed> {
+    const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+    let cluster = running("all", 1).await?;
+    let node: SocketAddr = cluster.address(NodeId(0)).parse()?;
+    let link = Throttle::between(SocketAddr::new(node.ip(), 0), node, 1 << 20, Duration::ZERO)?;
+    let mut remote = cluster.cluster().clone();
+    remote.nodes[0].address = link.address().to_string();
+    let (writer, reader) = (open_client(&cluster)?, KvClient::open(&remote, SHORT_TIMEOUT)?);
+    writer.put("other", "").await?;
+    // On a busy machine, even a single query can time out.
+    let mut watch = until("the watch starts", async || Ok(reader.watch("app/").await.ok())).await?;
+
+    let keys: Vec<String> = (0..10).map(|number| format!("app/{number}")).collect();
+    let mut last = writer.put(&keys[0], "truncated").await?;
+    for key in &keys {
+        last = writer.put(key, &"x".repeat(190 << 10)).await?;
+    }
+    cut(&cluster, last.0 + 1)?;
+    for key in &keys {
+        let change = timeout(TIMEOUT, watch.recv()).await??;
+        assert!(matches!(&change, Change::Put(it) if it.key == *key && it.value != "truncated"));
+    }
+
+    let error = until("the pages arrive", async || match reader.get_prefix("app/").await {
+        Ok(_) => Err("the read has ignored its timeout".into()),
+        Err(Error::TimedOut(_)) => Ok(None),
+        Err(error) => Ok(Some(error)),
+    });
+    assert_eq!(error.await?, Error::Unfinished(SHORT_TIMEOUT));
+    assert_eq!(KvClient::open(&remote, TIMEOUT)?.get_prefix("app/").await?.len(), keys.len());
+    Ok(())
 }
 
 /// Adds up a page and those after it. Returns the slot of each name, and the last page.

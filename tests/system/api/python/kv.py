@@ -2,6 +2,7 @@
 
 import doctest
 import itertools
+import json
 from collections.abc import Callable
 
 from indelible import Client, Conflict, Error, LockLost, Unavailable
@@ -124,6 +125,17 @@ def reads_restart_after_a_gap() -> None:
         client.delete(key)
 
 
+def endless_reads_time_out() -> None:
+    """Fails if the timeout of a read starts again with each page."""
+    page = {"keys": [], "events": [], "deleted": [], "cursor": "1-2-abcdef", "next": 1, "log": "a"}
+    with proxied() as reader:
+        Proxy.refusal = lambda *_: (200, json.dumps(page))
+        with raises(Unavailable):
+            reader.get_prefix("a", timeout=0.3)
+        with raises(Unavailable):
+            next(reader.watch("a*", timeout=0.3))
+
+
 def lost_response() -> None:
     """Fails if a retried `put` is applied twice."""
     responses = iter([False])
@@ -201,5 +213,5 @@ def first_example() -> None:
 
 
 run(conditions, if_last_none, keys_and_event_topics)
-run(reads_return_one_state, reads_restart_after_a_gap)
+run(reads_return_one_state, reads_restart_after_a_gap, endless_reads_time_out)
 run(lost_response, invalid_arguments, foreign_responses, full_store, first_example)

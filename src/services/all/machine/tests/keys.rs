@@ -58,13 +58,7 @@ impl AllHarness {
         let mut read = ConsistentRead::after(String::new());
         let mut slots = BTreeMap::new();
         for queries in 1..30 {
-            let answer = self.ask_topics(&read.query(&selection("app/*"), Scope::Keys));
-            for (slot, change) in read.on_answer(answer).expect("a page") {
-                match change {
-                    Change::Event(event) => slots.insert(event.topic, slot),
-                    Change::Deletion(deletion) => slots.remove(&deletion.topic),
-                };
-            }
+            self.read_page(&mut read, &mut slots);
             if read.is_finished() {
                 slots.retain(|name, _| !name.starts_with("app/large"));
                 return slots;
@@ -72,6 +66,17 @@ impl AllHarness {
             meanwhile(self, queries);
         }
         panic!("the read does not finish");
+    }
+
+    /// Advances a read of the keys under `app/`, and records the slot of each value.
+    fn read_page(&self, read: &mut ConsistentRead, slots: &mut BTreeMap<String, Slot>) {
+        let answer = self.ask_topics(&read.query(&selection("app/*"), Scope::Keys));
+        for (slot, change) in read.on_answer(answer).expect("a page") {
+            match change {
+                Change::Event(event) => slots.insert(event.topic, slot),
+                Change::Deletion(deletion) => slots.remove(&deletion.topic),
+            };
+        }
     }
 
     /// Writes values that fill a page of a read, or of its changes.
@@ -300,6 +305,72 @@ fn a_consistent_read_passes_the_values_that_it_cannot_get() {
             _ => (),
         });
         assert_eq!(found, expected);
+    }
+}
+
+/// Fails if a read that is slower than the writers chases the newest deletion, whether a
+/// short-lived key lies within one page, across two, or across many.
+#[test]
+fn a_consistent_read_finishes_while_keys_are_overwritten_and_deleted() {
+    for overwrites_before_deletion in 0..3 {
+        let mut node = AllHarness::new();
+        node.put_large_values();
+        let expected = named([("app/z", node.put("app/z", "1"))]);
+        let found = node.read_consistently(|node, _| {
+            node.put("app/short-lived", "1");
+            for _ in 0..overwrites_before_deletion {
+                node.put_large_values();
+            }
+            node.write(write("app/short-lived", Action::DeleteKey)).expect("a deletion");
+            node.put_large_values();
+        });
+        assert_eq!(found, expected, "{overwrites_before_deletion}");
+    }
+}
+
+/// Fails if a read returns anything but the state at its position, while random writes delete and
+/// expire values that it has yet to pass. Some deletions are too far away for the node to search.
+#[test]
+fn a_consistent_read_returns_the_state_at_its_position() {
+    for seed in 0..60 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut node = AllHarness::new();
+        for name in ["app/m1", "app/m2", "app/m3"] {
+            node.put(name, &"x".repeat(150 << 10));
+        }
+        let keys = |node: &AllHarness| {
+            let query = topics::Query::Keys { topics: selection("app/*"), after: String::new() };
+            let topics::Answer::Topics { topics, .. } = node.ask_topics(&query) else { panic!() };
+            BTreeMap::from_iter(topics)
+        };
+        let mut states = BTreeMap::from([(Slot(0), keys(&node))]);
+        let mut read = ConsistentRead::after(String::new());
+        let mut found = BTreeMap::new();
+        for queries in 0.. {
+            assert!(queries < 200, "seed {seed}: the read does not finish");
+            node.read_page(&mut read, &mut found);
+            if read.is_finished() {
+                break;
+            }
+            for _ in 0..if queries < 6 { rng.usize(..10) } else { 0 } {
+                let name = ["app/a", "app/b", "app/z"][rng.usize(..3)];
+                let data = text(&"x".repeat([1, 1, 100 << 10][rng.usize(..3)]));
+                // A name of the wrong kind refuses the write.
+                match rng.u8(..40) {
+                    0..15 => _ = node.write(write(name, Action::Put(data))),
+                    15..20 => _ = node.write(write(name, Action::Keep(data))),
+                    20..24 => _ = node.write(write(name, Action::Append(data))),
+                    24..36 => _ = node.write(write(name, Action::Delete)),
+                    36..39 => node.time_ms += 25_000,
+                    _ => (0..5).for_each(|_| node.add_others(0)),
+                }
+                node.all.set_clock(node.time_ms);
+                states.insert(node.next, keys(&node));
+            }
+        }
+        let position = read.position.expect("a position");
+        let (_, expected) = states.range(..=position).next_back().expect("the first state");
+        assert_eq!(found, *expected, "seed {seed}");
     }
 }
 

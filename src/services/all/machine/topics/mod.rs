@@ -7,6 +7,7 @@
 //! | `cut_tail`, `ended` | the last event that each topic has lost; the topics that have ended |
 //! | `kept`, `producers`, `shares` | events that outlast a cut; sequence numbers; limits per name |
 //! | `marks` | the names that are keys, and the expiry of their replaced values |
+//! | `withheld` | the deletions that a consistent read must reach |
 //!
 //! Invariant from version 3 on: each event is readable, or lies below the `lost` slot of its topic,
 //! or below a deletion of its topic, or is a value that a later one has replaced.
@@ -22,6 +23,7 @@ mod runs;
 mod shares;
 mod skips;
 mod times;
+mod withheld;
 mod writes;
 
 use bytes::Bytes;
