@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::extract::{FromRequest, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -22,8 +21,9 @@ use super::topics::latest::{LatestPage, PageRequest, ReadCursor};
 use super::topics::write::{self, Conditions, SLOT_HEADER};
 use super::unused::{NoBody, NoConditions};
 use super::{Gateway, content_range};
-use crate::services::all::topics::{Action, Answer, Data, Query, Scope, Selection};
-use crate::services::kv::{self, KeyValue};
+use crate::paxos::Slot;
+use crate::services::all::topics::{Action, Answer, Data, Query, Scope, Selection, Write};
+use crate::services::kv::{self, KeyValue, ValueType};
 
 /// The path of a key.
 #[derive(Deserialize, IntoParams)]
@@ -77,14 +77,16 @@ struct KeyEntry {
     value: String,
 }
 
-/// A request body that is a valid value.
-pub(super) struct ValueBody(Data);
+/// A request body that is a valid value, as the action that stores it.
+pub(super) struct ValueBody(Action);
 
 /// Store a value
 ///
-/// The body is any UTF-8 text of up to 190 KiB, and is stored exactly as sent. The value is text
-/// unless the content type declares JSON. An empty body must be declared as `text/plain`. Retention
-/// never removes a key's current value.
+/// The body is any UTF-8 text of up to 190 KiB, and is stored exactly as sent. The content types
+/// `text/plain` and `application/json` set the type of the key. With any other content type, or
+/// none, the key keeps its type, and a new key holds text. A key that holds JSON rejects a value
+/// that is not valid JSON. An empty body must be declared as `text/plain`. Retention never removes
+/// a key's current value.
 #[utoipa::path(
     put, path = "/v1/kv/{key}", operation_id = "put_key",
     params(KeyPath, Conditions, IdempotencyKey),
@@ -106,14 +108,29 @@ pub(super) async fn put(
     Params(conditions): Params<Conditions>,
     _: NoConditions,
     idempotency_key: IdempotencyKey,
-    ValueBody(data): ValueBody,
+    ValueBody(action): ValueBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     kv::check_key(&key).map_err(invalid_input)?;
     caller.may(Access::Write, Area::Topic(&key))?;
     let service = gateway.topics()?;
-    let command = conditions.write(&gateway, &caller, idempotency_key, key, Action::Put(data))?;
-    let slot = write::send(service, command).await?;
+    let command = conditions.write(&gateway, &caller, idempotency_key, key, action)?;
+    let slot = send_put(service, command).await?;
     Ok(write::no_content(service, slot).await)
+}
+
+/// Sends a put, and recognizes a retry even if its first copy was sent as text.
+async fn send_put(service: &ServiceClient, put: Write) -> Result<Slot, Error> {
+    match (write::send(service, put.clone()).await, &put.action) {
+        // The nodes compare `is_json` too. It is false in a copy that was sent before version 4 was
+        // active, or through a gateway of the previous release.
+        (Err(error), Action::PutSameType(Data { is_json: true, bytes }))
+            if error.error == Code::KeyReused =>
+        {
+            let action = Action::PutSameType(Data { is_json: false, bytes: bytes.clone() });
+            write::send(service, Write { action, ..put }).await
+        }
+        (result, _) => result,
+    }
 }
 
 /// Read a value
@@ -250,8 +267,11 @@ impl<S: Send + Sync> FromRequest<S> for ValueBody {
 
     async fn from_request(request: Request, _: &S) -> Result<ValueBody, Error> {
         input::check_uncompressed(request.headers())?;
-        let kind = input::declared_kind(request.headers());
-        let is_json = kind == Some(Kind::Json);
+        let declared = match input::declared_kind(request.headers()) {
+            Some(Kind::Text) => Some(ValueType::Text),
+            Some(Kind::Json) => Some(ValueType::Json),
+            Some(Kind::Undeclared) | None => None,
+        };
         let headers = request.headers().clone();
         let bytes = input::read_body(request).await.map_err(|error| match error.error {
             // The limit on values is lower than the limit on bodies, which this error reports.
@@ -260,18 +280,14 @@ impl<S: Send + Sync> FromRequest<S> for ValueBody {
         })?;
         content_range::check_whole(&headers, bytes.len())?;
         // An upload from a command that has failed must not erase the value.
-        if bytes.is_empty() && kind != Some(Kind::Text) {
+        if bytes.is_empty() && declared != Some(ValueType::Text) {
             return Err(Code::BadRequest.with(
                 "the request body is empty; to store an empty value, send it with \
                  `Content-Type: text/plain`",
             ));
         }
         let text = kv::check_value(&bytes).map_err(invalid_input)?;
-        if is_json {
-            serde_json::from_str::<IgnoredAny>(text).map_err(|why| write::invalid_json(&why))?;
-            write::check_depth(text)?;
-        }
-        Ok(ValueBody(Data { is_json, bytes: bytes.into() }))
+        Ok(ValueBody(kv::put_action(text, declared)?))
     }
 }
 

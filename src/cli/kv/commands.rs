@@ -2,8 +2,6 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
-use bytes::Bytes;
-use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::{CommonArgs, DelArgs, GetArgs, ListArgs, PutArgs, ValueType, WatchArgs};
@@ -12,8 +10,8 @@ use crate::cli::common::unanswered;
 use crate::cli::{broken_pipe, runtime, write_line};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
-use crate::services::all::json::check_depth;
-use crate::services::all::topics::{self, Action, Data};
+use crate::services::all::json::check as check_json;
+use crate::services::all::topics::{self, Action};
 use crate::services::kv::{self, Change, Condition, Error, KeyValue, KvClient, VALUE_BYTES_MAX};
 use crate::text::escape::print_plainly;
 use crate::text::terminal::harmless;
@@ -30,32 +28,21 @@ pub(super) fn put(
         _ => read_value()?,
     };
     let value = kv::check_value(&bytes)?;
-    let as_json = check_json(value);
-    let data = |is_json| Data { is_json, bytes: Bytes::copy_from_slice(value.as_bytes()) };
-    let action = match (value_type, &as_json) {
-        (None, _) => Action::PutSameType(data(as_json.is_ok())),
-        (Some(ValueType::Text), _) => Action::Put(data(false)),
-        (Some(ValueType::Json), Ok(())) => Action::Put(data(true)),
-        (Some(ValueType::Json), Err(why)) => {
-            return Err(Failure::new(Status::Usage, format!("the value is not valid JSON: {why}")));
-        }
-    };
+    let declared = value_type.map(|value_type| match value_type {
+        ValueType::Text => kv::ValueType::Text,
+        ValueType::Json => kv::ValueType::Json,
+    });
     let condition = condition.if_last.unwrap_or(Condition::Always);
     with_client(&cluster, common, async |client| {
-        match (client.write(key, action, condition).await, as_json) {
-            (Err(error @ Error::NotJson), Err(why)) => {
-                let line = format!("{error}: {why}; to store it as text, pass --type text");
-                Err(Failure::new(Status::Usage, line))
-            }
-            (result, _) => report_write(common, key, result),
+        let result = client.store(key, value, declared, condition).await;
+        if let Err(error @ Error::NotJson) = &result
+            && let Err(why) = check_json(value)
+        {
+            let line = format!("{error}: {why}; to store it as text, pass --type text");
+            return Err(Failure::new(Status::Usage, line));
         }
+        report_write(common, key, result)
     })
-}
-
-/// Checks that a value is JSON by the rules of the HTTP API, or says why it is not.
-fn check_json(value: &str) -> Result<(), String> {
-    serde_json::from_str::<IgnoredAny>(value).map_err(|why| why.to_string())?;
-    check_depth(value).map_err(|why| why.to_string())
 }
 
 pub(super) fn get(GetArgs { key, common, .. }: &GetArgs) -> Result<(), Failure> {
@@ -224,6 +211,7 @@ impl From<Error> for Failure {
             | Error::ValueTooLarge
             | Error::NotUtf8
             | Error::NotJson
+            | Error::InvalidJson(_)
             | Error::EventTopic(_) => Status::Usage,
             Error::TooManyKeys | Error::TotalSizeExceeded => Status::Disk,
             Error::NoService(_) | Error::Unsupported | Error::Unreadable => Status::Config,

@@ -1,15 +1,22 @@
-//! The limit on JSON data. Writers check it, because the state machine does not look into data.
+//! The rules for JSON data. Writers check them, because the state machine does not look into data.
+
+use serde::de::IgnoredAny;
 
 /// The maximum nesting of JSON. Common parsers fail at 128 levels, and with them every consumer.
 const DEPTH_MAX: usize = 100;
 
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the JSON is nested more than {DEPTH_MAX} levels deep")]
-pub(crate) struct TooDeep;
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Invalid {
+    #[error(transparent)]
+    Syntax(#[from] serde_json::Error),
+    #[error("the JSON is nested more than {DEPTH_MAX} levels deep")]
+    TooDeep,
+}
 
-/// Rejects valid JSON that is nested too deeply.
-pub(crate) fn check_depth(json: &str) -> Result<(), TooDeep> {
-    if depth(json) > DEPTH_MAX { Err(TooDeep) } else { Ok(()) }
+/// Checks that a text is JSON, and is not nested too deeply.
+pub(crate) fn check(text: &str) -> Result<(), Invalid> {
+    serde_json::from_str::<IgnoredAny>(text)?;
+    if depth(text) > DEPTH_MAX { Err(Invalid::TooDeep) } else { Ok(()) }
 }
 
 /// Returns the deepest nesting of valid JSON.

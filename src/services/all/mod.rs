@@ -9,7 +9,7 @@
 //! | `fold` | the comparison of names and of search terms |
 //! | [`topics`] | the commands, queries, answers, archive entries and limits of topics |
 //! | `consistent_read` | a read of many topics or keys as of one slot |
-//! | `json` | the limit on the nesting of JSON data |
+//! | `json` | the syntax and the nesting of JSON data |
 //! | [`deadline`] | commands that have no effect after a deadline |
 //! | [`client`] | typed calls to the room |
 //! | [`kv`] | the key-value client, which is built on topics |

@@ -63,7 +63,9 @@ impl From<Refusal> for Error {
         let with = |code: Code| code.with(refusal.to_string());
         match refusal {
             Refusal::Room(refusal) => refusal.into(),
-            Refusal::BadName | Refusal::NotJson => with(Code::BadRequest),
+            Refusal::BadName => with(Code::BadRequest),
+            Refusal::NotJson => Code::BadRequest
+                .with(format!("{refusal}; correct it, or declare it as text (`text/plain`)")),
             Refusal::EventTopic => with(Code::NotAKey),
             Refusal::IsKey => with(Code::IsKey),
             Refusal::TooManyProducers => with(Code::Limit),

@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::{Error, KeyValue, Watch, check_key, check_value, select_prefix};
+use super::{Error, KeyValue, ValueType, Watch, check_key, check_value, put_action, select_prefix};
 use crate::client::{self, Client, ErrorKind, Options, Refused};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::all::consistent_read::ConsistentRead;
 use crate::services::all::topics::{
-    Action, Answer, Change, Command, Data, Query, Refusal, Scope, Selection, Write,
+    Action, Answer, Change, Command, Query, Refusal, Scope, Selection, Write,
 };
 use crate::services::all::{self, Actor, Proof, Reply};
 use crate::wire::codec;
@@ -118,11 +117,13 @@ impl KvClient {
         Ok(self.read_values(&select_prefix(prefix)?).await?.values.into_values().collect())
     }
 
-    /// Stores a value as text, and returns its slot.
+    /// Stores a value, and returns its slot. The key keeps its [type](ValueType), and a new key
+    /// holds text.
     ///
     /// # Errors
     ///
-    /// Fails if the key is invalid, a limit is exceeded, or the cluster is unavailable.
+    /// Fails if the key is invalid, a limit is exceeded, or the cluster is unavailable. Fails with
+    /// [`Error::NotJson`] if the key holds JSON and the value is not valid JSON.
     pub async fn put(&self, key: &str, value: &str) -> Result<Slot, Error> {
         self.put_if(key, value, Condition::Always).await
     }
@@ -138,10 +139,22 @@ impl KvClient {
         value: &str,
         condition: Condition,
     ) -> Result<Slot, Error> {
-        check_value(value.as_bytes())?;
-        check_key(key)?;
-        let data = Data { is_json: false, bytes: Bytes::copy_from_slice(value.as_bytes()) };
-        self.write(key, Action::Put(data), condition).await
+        self.store(key, value, None, condition).await
+    }
+
+    /// Like [`put_if`](KvClient::put_if), but sets the type of the key.
+    ///
+    /// # Errors
+    ///
+    /// Also fails with [`Error::InvalidJson`] if the value is not of that type.
+    pub async fn put_as(
+        &self,
+        key: &str,
+        value: &str,
+        value_type: ValueType,
+        condition: Condition,
+    ) -> Result<Slot, Error> {
+        self.store(key, value, Some(value_type), condition).await
     }
 
     /// Deletes a key, and returns the slot of the deletion. Deleting a missing key succeeds.
@@ -199,6 +212,21 @@ impl KvClient {
     /// Closes the client and its clones, and lets the cluster forget their session.
     pub async fn close(&self) {
         self.session.leave().await;
+    }
+
+    /// Sends a put, with or without a declared type.
+    pub(crate) async fn store(
+        &self,
+        key: &str,
+        value: &str,
+        declared: Option<ValueType>,
+        condition: Condition,
+    ) -> Result<Slot, Error> {
+        check_value(value.as_bytes())?;
+        check_key(key)?;
+        let action =
+            put_action(value, declared).map_err(|why| Error::InvalidJson(why.to_string()))?;
+        self.write(key, action, condition).await
     }
 
     /// Sends any write. The caller has checked the name and the data.

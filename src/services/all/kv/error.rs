@@ -28,9 +28,13 @@ pub enum Error {
     /// The value is not UTF-8 text.
     #[error("the value is not valid UTF-8; encode binary data as base64")]
     NotUtf8,
-    /// The key holds JSON, and `indelible kv put` was given a value that is not valid JSON.
+    /// The key holds JSON, and the new value is not valid JSON. To change the type of a key, use
+    /// [`put_as`](super::KvClient::put_as).
     #[error("{}", Refusal::NotJson)]
     NotJson,
+    /// The value was declared as JSON, but is invalid for this reason.
+    #[error("the value is not valid JSON: {0}")]
+    InvalidJson(String),
     /// This name belongs to an event topic, which key commands do not read, overwrite or delete.
     #[error(
         "{0:?} is an event topic, not a key; read it through the HTTP API, or delete all of its \
@@ -96,6 +100,7 @@ impl Error {
             | Error::ValueTooLarge
             | Error::NotUtf8
             | Error::NotJson
+            | Error::InvalidJson(_)
             | Error::EventTopic(_)
             | Error::NoService(_)
             | Error::Conflict { .. }

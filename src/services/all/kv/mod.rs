@@ -11,7 +11,10 @@ pub use client::{Condition, KvClient};
 pub use error::Error;
 pub use watch::{Change, Watch};
 
-use super::topics::{self, Event, Selection};
+use bytes::Bytes;
+
+use super::json;
+use super::topics::{self, Action, Data, Event, Selection};
 use crate::paxos::Slot;
 
 /// The maximum size of a value in bytes: 190 KiB.
@@ -29,6 +32,16 @@ pub struct KeyValue {
     pub is_json: bool,
     /// The log position of the write that stored the value, for [`Condition::LastSlot`].
     pub slot: Slot,
+}
+
+/// The type of a value. Consumers of topics get text as a string, and JSON as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueType {
+    /// Any UTF-8 text.
+    Text,
+    /// Valid JSON.
+    Json,
 }
 
 impl KeyValue {
@@ -57,6 +70,19 @@ pub(crate) fn check_value(value: &[u8]) -> Result<&str, Error> {
         return Err(Error::ValueTooLarge);
     }
     str::from_utf8(value).map_err(|_| Error::NotUtf8)
+}
+
+/// Returns the action that stores a value. Without a declared type, the key keeps its type.
+pub(crate) fn put_action(
+    value: &str,
+    declared: Option<ValueType>,
+) -> Result<Action, json::Invalid> {
+    let data = |is_json| Data { is_json, bytes: Bytes::copy_from_slice(value.as_bytes()) };
+    match declared {
+        None => Ok(Action::PutSameType(data(json::check(value).is_ok()))),
+        Some(ValueType::Text) => Ok(Action::Put(data(false))),
+        Some(ValueType::Json) => json::check(value).map(|()| Action::Put(data(true))),
+    }
 }
 
 /// Selects the keys that start with a prefix, which may be empty.

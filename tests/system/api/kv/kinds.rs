@@ -3,7 +3,7 @@
 use std::fs;
 
 use indelible::paxos::NodeId;
-use indelible::services::kv::{Change, Error};
+use indelible::services::kv::{Change, Condition, Error, ValueType};
 use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -21,6 +21,8 @@ pub(super) fn tests() -> Vec<Trial> {
         test("api::kv::key_commands_leave_event_topics_alone", event_topics),
         test("api::kv::an_append_cannot_expose_a_key_to_retention", appends),
         test("api::kv::put_keeps_a_json_value_json", types),
+        test("api::kv::an_upload_without_a_type_keeps_a_json_value_json", http_types),
+        test("api::kv::the_rust_client_keeps_a_json_value_json", rust_types),
         test("api::kv::reads_without_a_position_omit_replaced_values", replaced_values),
         test_if("api::kv::replaced_values_expire_on_an_idle_node", &[Program("faketime")], expiry),
     ]
@@ -97,6 +99,57 @@ async fn types() -> Result<(), Failed> {
     assert_eq!(data(&gateway.http, "").await?, json!([[3]]));
     kv(&cluster, "put a [4 --type=text").run()?.success()?;
     assert_eq!(data(&gateway.http, "").await?, json!(["[4"]));
+    Ok(())
+}
+
+/// Fails if an upload changes the type of a key unasked, ignores a declared type, or stores invalid
+/// JSON. Also fails if a retry is rejected because its first copy was sent as text.
+async fn http_types() -> Result<(), Failed> {
+    const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    for (header, value, stored) in [
+        (FORM, "[1]", json!(["[1]"])),
+        ("Content-Type: application/json", "[2]", json!([[2]])),
+        (FORM, "[3]\n", json!([[3]])),
+        ("Content-Type: application/octet-stream", "[4]", json!([[4]])),
+        ("Accept: */*", "[5]", json!([[5]])),
+    ] {
+        http.with(header).send("PUT /v1/kv/a", value).await?.expect(204)?;
+        assert_eq!(data(http, "").await?, stored, "{header}");
+    }
+    for invalid in ["[6".to_owned(), "[".repeat(101) + &"]".repeat(101)] {
+        let message = http.send("PUT /v1/kv/a", invalid).await?.fails("400 bad_request");
+        assert!(message.contains("holds JSON") && message.contains("text/plain"), "{message}");
+    }
+    assert_eq!(data(http, "").await?, json!([[5]]));
+
+    let keyed = http.key("once");
+    keyed.with("Content-Type: text/plain").send("PUT /v1/kv/a", "[7]").await?.expect(204)?;
+    assert_eq!(data(http, "").await?, json!(["[7]"]));
+    http.send("PUT /v1/kv/a", "[8").await?.expect(204)?;
+    keyed.send("PUT /v1/kv/a", "[7]").await?.expect(204)?;
+    keyed.send("PUT /v1/kv/a", "[9]").await?.fails("422 key_reused");
+    assert_eq!(data(http, "").await?, json!(["[8"]));
+    Ok(())
+}
+
+/// Fails if `put` changes the type of a key, if `put_as` does not, or if either stores invalid JSON.
+async fn rust_types() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let client = open_client(&cluster)?;
+    let put_as = |value, value_type| client.put_as("a", value, value_type, Condition::Always);
+    let stored = async || Ok::<_, Error>(client.get("a").await?.map(|it| (it.value, it.is_json)));
+    client.put("a", "[1]").await?;
+    assert_eq!(stored().await?, Some(("[1]".to_owned(), false)));
+    put_as("[2]", ValueType::Json).await?;
+    client.put("a", "[3]").await?;
+    assert_eq!(client.put("a", "[4").await, Err(Error::NotJson));
+    assert!(matches!(put_as("[4", ValueType::Json).await, Err(Error::InvalidJson(_))));
+    assert_eq!(stored().await?, Some(("[3]".to_owned(), true)));
+    put_as("[5]", ValueType::Text).await?;
+    assert_eq!(stored().await?, Some(("[5]".to_owned(), false)));
     Ok(())
 }
 

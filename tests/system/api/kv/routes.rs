@@ -14,7 +14,7 @@ const JSON: &str = "Content-Type: application/json";
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
-        test("api::kv::values_are_text_unless_declared_as_json", content_types),
+        test("api::kv::values_are_served_as_text_or_json", content_types),
         test("api::kv::invalid_requests_store_nothing", invalid_requests),
         test_if("api::kv::only_whole_uploads_are_stored", &[Program("curl")], uploads),
         test("api::kv::full_store_does_not_ask_for_a_retry", full_store),
@@ -35,9 +35,9 @@ async fn content_types() -> Result<(), Failed> {
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     for (declared, value, served, event_data) in [
-        ("application/json", " [1.50,\r\n2]\n", "application/json", json!([1.5, 2])),
         ("text/html", "<b>hi</b>", TEXT, json!("<b>hi</b>")),
         ("application/octet-stream", "{}", TEXT, json!("{}")),
+        ("application/json", " [1.50,\r\n2]\n", "application/json", json!([1.5, 2])),
         ("text/plain", "", TEXT, json!("")),
     ] {
         let writer = http.with(&format!("Content-Type: {declared}"));

@@ -65,6 +65,25 @@ def keys_and_event_topics() -> None:
     assert first_watch_result(client, "kinds/") == {}
 
 
+def value_types() -> None:
+    """Fails if `put` changes the type of a key unasked, ignores `type`, or stores invalid JSON."""
+    for value, value_type, data in [
+        ("[1]", None, "[1]"),
+        ("[2]", "json", [2]),
+        ("[3]", None, [3]),
+        ("[4]", "text", "[4]"),
+        ("[5]", "json", [5]),
+        ("", None, ""),
+        ("[6]", "json", [6]),
+    ]:
+        client.put("typed", value, type=value_type)
+        assert (client.get("typed"), client.last("typed").data) == (value, data)
+    for value, value_type in ("[7", None), ("[7", "json"), ("", "json"), ("7", "xml"), ("7", str):
+        with raises(ValueError):
+            client.put("typed", value, type=value_type)
+    assert client.last("typed").data == [6]
+
+
 def first_watch_result(reader: Client, prefix: str) -> dict[str, str]:
     return take(reader.watch(f"{prefix}*"), 1)[0]
 
@@ -212,6 +231,6 @@ def first_example() -> None:
     assert not doctest.DocTestRunner(verbose=False).run(example).failed
 
 
-run(conditions, if_last_none, keys_and_event_topics)
+run(conditions, if_last_none, keys_and_event_topics, value_types)
 run(reads_return_one_state, reads_restart_after_a_gap, endless_reads_time_out)
 run(lost_response, invalid_arguments, foreign_responses, full_store, first_example)
