@@ -18,7 +18,7 @@ DIST := indelible-$(VERSION)
 PREVIOUS_RELEASE = $(shell awk 'END { print $$2 }' tests/released/releases.txt)
 
 .PHONY: build run demo test unit-tests integration-tests doc-tests test-again test-build \
-	test-subject seeds cases repeat-cases lint lint-scripts tools \
+	test-subject seeds cases repeat-cases crowded-cases lint lint-scripts tools \
 	quick check licenses soak sim api-schema sabotage bench measure \
 	man released dist clean help
 
@@ -128,6 +128,11 @@ repeat-cases: build
 	export INDELIBLE_COMMIT=sled; $(FOUR_GRADERS) --times 5 tests/experiments
 	export INDELIBLE_COMMIT=tail; $(FOUR_GRADERS) --times 5 tests/experiments
 
+## Runs each case twice with 64 masters at once, to find timeouts (part of `make soak`).
+crowded-cases: build
+	ls tests/cases/*.test tests/experiments/*.test | sed p | shuf | \
+		xargs -P 64 -n 1 $(BINARY) grade --limit 600s --log error
+
 ## Checks all Rust code with rustfmt, clippy and rustdoc.
 # --all-targets would skip the benchmarks that run only by name.
 lint:
@@ -174,6 +179,7 @@ soak: build released
 	$(CARGO) test --locked --doc || \
 		{ echo "to reproduce this run: make soak INDELIBLE_SEED=$$seed"; exit 1; }
 	$(MAKE) --no-print-directory repeat-cases
+	$(MAKE) --no-print-directory crowded-cases
 	$(BINARY) sim --count 1000000
 	$(BINARY) sim --wal --count 1000000
 	$(BINARY) sim --explore full

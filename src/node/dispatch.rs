@@ -9,7 +9,8 @@ use super::reports::OwnStatus;
 use super::strangers::{Meeting, Suspicion};
 use super::{Error, Event, Node, Output};
 use crate::paxos::{
-    ClientId, Config, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection, Wal,
+    ClientId, Config, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection,
+    Turn, Wal,
 };
 use crate::rsm::{ArchiveError, StateMachine};
 
@@ -84,7 +85,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.tick_transfer(actions)?;
         actions.extend(self.relearn_spilled()?);
         actions.extend(self.tick_cut_history()?);
-        actions.extend(self.watch_disk(elapsed).map(Action::from));
+        // In a scripted cluster, a slow disk must neither silence a node nor move the leadership.
+        if !self.replica.config().is_scripted {
+            actions.extend(self.watch_disk(elapsed).map(Action::from));
+        }
         self.tick_repairs(actions, outputs)?;
         self.cover_lost_slots()
     }
@@ -145,6 +149,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.limits.set_short_of_space(is_short);
         self.peers.reports.expire_timer();
         self.limits.update_space(&self.replica, &self.peers);
+    }
+
+    /// Gives this node the turn to lead a scripted cluster, or takes the turn away.
+    pub(crate) fn set_turn(&mut self, turn: Option<Turn>) {
+        self.replica.set_turn(turn);
+    }
+
+    /// Ends this node's leadership or campaign at the next tick.
+    pub(crate) fn request_step_down(&mut self) {
+        self.replica.request_step_down();
+    }
+
+    /// Makes the next tick write the records that would otherwise wait for a timer.
+    pub(crate) fn request_persist(&mut self) {
+        self.replica.request_persist();
     }
 
     /// Advances the [eviction](super::evictions) of abandoned sessions, if a sample is due.

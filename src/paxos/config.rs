@@ -35,6 +35,8 @@ pub struct Config {
     pub skip_slots: BTreeSet<Slot>,
     /// Whether this node leaves [`skip_slots`](Config::skip_slots) empty in later views, too.
     pub(crate) skips_in_any_view: bool,
+    /// Whether a script takes the place of the election timeouts: see `replica::scripted`.
+    pub(crate) is_scripted: bool,
     /// The current members, if the cluster was ever reconfigured.
     pub(super) changed: Option<Arc<Changed>>,
 }
@@ -131,6 +133,7 @@ impl Config {
             address: None,
             skip_slots: BTreeSet::new(),
             skips_in_any_view: false,
+            is_scripted: false,
             changed: None,
         }
     }

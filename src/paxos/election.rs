@@ -242,7 +242,8 @@ impl Election {
         self.schedule_retry(config, now);
         // A round trip can outlast the retry interval, so answers to the last few rounds count. An
         // older grant says too little about whether its sender has a leader now.
-        let rounds = first.max(self.rounds.saturating_sub(ANSWER_AGE_MAX))..=self.rounds;
+        let age_max = if config.is_scripted { u64::MAX } else { ANSWER_AGE_MAX };
+        let rounds = first.max(self.rounds.saturating_sub(age_max))..=self.rounds;
         let tally = PreVoteTally { rounds, yes: BTreeMap::new(), highest: None };
         self.pre_vote = Some(tally);
         self.rounds
@@ -412,7 +413,9 @@ impl Replica {
         let incarnation = self.acceptor.state.incarnation(from).unwrap_or(self.config.incarnation);
         let won =
             self.election.on_pre_vote_granted(&self.config, from, round, promised, incarnation);
-        if let Some(tally) = won {
+        if let Some(tally) = won
+            && self.may_campaign()
+        {
             self.campaign(tally.highest, Slot(0), None, fx);
         }
     }
@@ -465,7 +468,7 @@ impl Replica {
 
     pub(crate) fn tick_campaigning(&mut self, fx: &mut Effects) {
         let Leadership::Campaign(campaign) = &mut self.leadership else { return };
-        if self.now >= campaign.until {
+        if self.now >= campaign.until && !self.config.is_scripted {
             // This node may have lost its quorum, or its disk may be too slow. Another node may do
             // better.
             self.step_down(fx);
@@ -491,6 +494,7 @@ impl Replica {
         self.learner.on_hint(from, promise.mark);
         if let Leadership::Campaign(campaign) = &mut self.leadership
             && campaign.scout.on_promise(from, promise)
+            && !self.awaits_voters()
         {
             self.become_leader(fx);
         }
@@ -520,7 +524,8 @@ impl Replica {
         let is_stuck = self.learner.decided() < lead.first && (is_source_silent || is_nobody_ahead);
         // A leader without a quorum decides nothing, and its heartbeats would keep the followers
         // that it still reaches from electing another.
-        if !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks) || is_stuck {
+        let lacks_quorum = !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks);
+        if (lacks_quorum && !self.config.is_scripted) || is_stuck {
             self.step_down(fx);
             self.election.expire_timer(self.now);
             self.election.schedule_retry(&self.config, self.now);

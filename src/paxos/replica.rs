@@ -11,6 +11,7 @@ pub(super) mod acceptor;
 pub(super) mod learner;
 pub(super) mod proposer;
 mod reconfiguration;
+pub(super) mod scripted;
 mod snapshot_ahead;
 mod snapshot_source;
 pub(super) mod status;
@@ -38,6 +39,7 @@ use super::stores::dispute::Dispute;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
 use learner::Learner;
+use scripted::Script;
 use snapshot_ahead::StartupSnapshot;
 use trimming::{Dropping, SnapshotCoverage};
 
@@ -103,6 +105,7 @@ pub struct Replica {
     pub(super) acceptor: Acceptor,
     pub(super) learner: Learner,
     pub(super) election: Election,
+    pub(super) script: Script,
     pub(super) leadership: Leadership,
     pub(super) voting: VotingState,
     pub(super) disputes: BTreeMap<NodeId, Dispute>,
@@ -140,6 +143,7 @@ impl Replica {
             // Votes above the mark may be undecided, and a damaged log lacks values below it.
             learner: Learner::new(state.known()),
             election: Election::new(&config, state.promised(), 0),
+            script: Script::default(),
             applied: state.known(),
             voting: VotingState::at_start(&config, &state),
             disputes: BTreeMap::new(),
@@ -262,6 +266,7 @@ impl Replica {
             acceptor,
             learner,
             election: _, // timers
+            script: _,   // no search is scripted
             leadership,
             voting,
             disputes: _, // no search has copies of a store
@@ -569,6 +574,7 @@ impl Replica {
     fn on_reset(&mut self, node: NodeId) {
         // The answer to a request in flight is lost with the connection.
         self.learner.abandon_request(node);
+        self.script.on_disconnect(node);
         // Another process may answer next, such as the true peer in place of its clone.
         self.disputes.entry(node).and_modify(|dispute| dispute.confirmed_at = None);
         match &mut self.leadership {
@@ -588,6 +594,7 @@ impl Replica {
         if self.is_founding() {
             return;
         }
+        self.tick_script(fx);
         self.tick_disputes(fx);
         self.tick_snapshot_report(fx);
         self.tick_dropping(fx);

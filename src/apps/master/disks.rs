@@ -1,23 +1,17 @@
-//! The servers' disks in an experiment: injects their faults, reads them, and waits for them.
+//! The servers' disks in an experiment: injects their faults, and reads them.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
-
-use tokio::time::timeout;
 
 use super::parse::DiskFault;
-use crate::paxos::NodeId;
+use crate::paxos::{NodeId, Slot};
 use crate::services::chat::Message;
 use crate::tools::local::power::Disks;
-use crate::tools::local::{LocalCluster, Verdict, idle, process};
+use crate::tools::local::{LocalCluster, process};
 
 /// The exit status of a node that finds its store corrupted or rolled back.
 const STORE_FAILURE: i32 = 74;
-
-/// The time for which a poll waits for a node with a stalled disk. Such a node soon falls silent.
-const STALLED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The disks of a script with `trackDisks`.
 #[derive(Debug)]
@@ -78,58 +72,31 @@ impl TrackedDisks {
         }
         Ok(())
     }
-
-    /// Returns the live servers, except for those that are stuck in a commit on a stalled disk.
-    ///
-    /// A stalled disk alone does not exclude a server, which may lead for as long as it has nothing
-    /// to commit. Neither does a waiting fsync call, which may come from a background thread.
-    pub(super) async fn working_servers(&self, cluster: &mut LocalCluster) -> Vec<NodeId> {
-        let mut working = Vec::new();
-        for node in cluster.alive() {
-            if !self.disks.faults(&cluster.store(node)).has_waiting_call
-                || timeout(STALLED_TIMEOUT, cluster.has_written_all(node)).await == Ok(true)
-            {
-                working.push(node);
-            }
-        }
-        working
-    }
-}
-
-/// Checks whether the working servers are idle, and have nothing left to write.
-pub(super) async fn check_idle(cluster: &mut LocalCluster, working: &[NodeId]) -> Verdict {
-    let answers = cluster.statuses_of(working).await;
-    // A leader without a majority decides nothing, but its proposals still reach some disks.
-    if working.len() < cluster.cluster().quorum()
-        && answers.iter().flatten().any(|answer| answer.leader.is_some())
-    {
-        return Verdict::Busy("the leader has not given up yet");
-    }
-    let verdict = idle::check_idle(cluster.cluster().members(), &answers);
-    if let Verdict::Idle(_) = verdict {
-        for node in working {
-            if !cluster.has_written_all(*node).await {
-                return Verdict::Busy("a node has pending writes");
-            }
-        }
-    }
-    verdict
 }
 
 /// Returns the decided and accepted messages in the store of a dead server, as a client prints
 /// them. The error is the reason why `inspect` cannot read the store.
 pub(super) fn read_messages(program: &Path, store: &Path) -> Result<Vec<u8>, String> {
-    let output = process::command(program).arg("inspect").arg(store).arg("--held").output();
+    let mut lines = Vec::new();
+    // `inspect` escapes some bytes, whereas a client prints them all as they are.
+    for (slot, message) in inspect(program, store, "--held")? {
+        lines.extend(message.line(slot));
+        lines.push(b'\n');
+    }
+    Ok(lines)
+}
+
+/// Like [`read_messages`], but returns only the decided messages.
+pub(super) fn read_decided(program: &Path, store: &Path) -> Result<Vec<(Slot, Message)>, String> {
+    inspect(program, store, "--entries")
+}
+
+fn inspect(program: &Path, store: &Path, flag: &str) -> Result<Vec<(Slot, Message)>, String> {
+    let output = process::command(program).arg("inspect").arg(store).arg(flag).output();
     let output = output.map_err(|error| format!("cannot run `inspect`: {error}"))?;
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr);
         return Err(format!("the store is unreadable: {}", why.trim()));
     }
-    let mut lines = Vec::new();
-    // `inspect` escapes some bytes, whereas a client prints them all as they are.
-    for (slot, message) in output.stdout.split(|byte| *byte == b'\n').filter_map(Message::read) {
-        lines.extend(message.line(slot));
-        lines.push(b'\n');
-    }
-    Ok(lines)
+    Ok(output.stdout.split(|byte| *byte == b'\n').filter_map(Message::read).collect())
 }

@@ -17,7 +17,7 @@ const COMMANDS: [(&str, &str); 8] = [
 ];
 
 /// The same for each [`Experiment`].
-const EXPERIMENTS: [(&str, &str); 7] = [
+const EXPERIMENTS: [(&str, &str); 10] = [
     ("printDisk", "SERVER"),
     ("crashClient", "CLIENT"),
     ("restartClient", "CLIENT"),
@@ -25,6 +25,9 @@ const EXPERIMENTS: [(&str, &str); 7] = [
     ("stallDisk", "SERVER..."),
     ("ignoreFsync", "SERVER..."),
     ("cutPower", "SERVER..."),
+    ("partition", "SERVER..."),
+    ("healPartition", ""),
+    ("printText", "TEXT"),
 ];
 
 /// The number of bytes of a line that a report quotes.
@@ -71,6 +74,7 @@ impl Checker {
                 let is_repeated = std::mem::replace(&mut self.tracks_disks, true);
                 is_repeated.then(|| "the disks are already tracked".to_owned())
             }
+            (None, Command::Experiment(Experiment::PrintText(_))) => None,
             (None, _) => Some("no valid `start` command precedes this line".to_owned()),
             (Some(_), Command::Start { .. }) => Some("the cluster is already started".to_owned()),
             (Some((_, clients)), Command::Send { client, .. } | Command::Print(client)) => {
@@ -89,7 +93,8 @@ impl Checker {
                 Experiment::Fault(..) if !self.tracks_disks => {
                     Some("this command requires `trackDisks` before `start`".to_owned())
                 }
-                Experiment::Fault(_, victims) => {
+                Experiment::HealPartition | Experiment::PrintText(_) => None,
+                Experiment::Fault(_, victims) | Experiment::Partition(victims) => {
                     victims.iter().find_map(|node| missing("server", node.0.into(), nodes))
                 }
             },

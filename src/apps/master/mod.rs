@@ -2,11 +2,12 @@
 //!
 //! The master is the harness of the chat assignment. It starts servers and clients as processes,
 //! crashes and restarts servers, sends messages, and prints the clients' chat logs. The master
-//! reaches nodes only by signals and sockets. Standard output carries chat lines and nothing else.
-//! Standard error reports oversized messages, fatal errors and, on request, ignored lines. A
-//! *server* is the master's name for a node.
+//! reaches nodes only by signals and sockets. Standard output carries only what a script prints.
+//! Standard error reports oversized messages, fatal errors and, on request, ignored lines and long
+//! waits. A *server* is the master's name for a node.
 //!
-//! **Architecture invariant:** the master takes no part in the protocol's decisions.
+//! **Architecture invariant:** the master takes the place of the election timeouts, and has no
+//! other part in the protocol's decisions.
 
 mod disks;
 pub(crate) mod expected_output;
@@ -18,8 +19,11 @@ mod streams;
 
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
+use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 
 pub(crate) use recorder::counted;
 pub(crate) use room::Error;
@@ -32,7 +36,10 @@ use crate::tools::local::journal::Journal;
 use crate::tools::local::power::Disks;
 use parse::{Command, Experiment};
 use recorder::Recorder;
-use room::{Outcome, Room};
+use room::{Awaited, Outcome, Room};
+
+/// The time after which the master reports what a line is waiting for.
+const WAIT_REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The options of a master.
 #[derive(Clone, Debug)]
@@ -53,8 +60,9 @@ pub struct Options {
 /// or a termination signal arrives. On return, all child processes have exited, and the run's
 /// folder is removed unless `options.keep` is set.
 ///
-/// If `is_verbose` is set, each ignored line is reported on standard error. The journal is complete
-/// on return, also after an error or a signal.
+/// If `is_verbose` is set, ignored lines, long waits and the exits of servers that have lost data
+/// are reported on standard error. The journal is complete on return, also after an error or a
+/// signal.
 ///
 /// Must run in a tokio runtime on the main thread, because child processes die with the thread that
 /// started them.
@@ -78,6 +86,7 @@ pub(crate) async fn run(
         is_verbose,
         disks: None,
         room: None,
+        awaited: watch::Sender::new(Awaited::Cluster("the servers to start")),
         checker: ignored::Checker::default(),
         recorder: journal.map(Recorder::new),
     };
@@ -120,6 +129,7 @@ struct Master<'a> {
     disks: Option<Disks>,
     /// The cluster, after the first valid `start`.
     room: Option<Room>,
+    awaited: watch::Sender<Awaited>,
     checker: ignored::Checker,
     recorder: Option<Recorder<'a>>,
 }
@@ -131,7 +141,7 @@ impl Master<'_> {
     ) -> Result<(), Error> {
         while let Some((number, line)) = lines.recv().await {
             match line {
-                Ok(line) => self.execute(number, &line).await?,
+                Ok(line) => self.execute_and_report(number, &line).await?,
                 Err(Unreadable { line, cause: cause @ Cause::TooLong(_) }) => {
                     streams::report(
                         &self.script_name,
@@ -142,7 +152,46 @@ impl Master<'_> {
                 Err(unreadable) => return Err(no_text(&self.script_name, unreadable)),
             }
         }
-        self.room.as_mut().map_or(Ok(()), Room::check_processes)
+        match &mut self.room {
+            Some(room) => room.check_processes().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Executes a line, and reports a long wait and the servers that have found lost data.
+    async fn execute_and_report(&mut self, number: usize, line: &[u8]) -> Result<(), Error> {
+        let script = self.script_name.clone();
+        let is_verbose = self.is_verbose;
+        let report = |text: String| {
+            if is_verbose {
+                streams::report(&script, number, &text);
+            }
+        };
+        let awaited = self.awaited.subscribe();
+        let done = {
+            let mut executing = pin!(self.execute(number, line));
+            match timeout(WAIT_REPORT_DELAY, &mut executing).await {
+                Ok(done) => done,
+                Err(_) => {
+                    report(format!("still waiting for {}", *awaited.borrow()));
+                    executing.await
+                }
+            }
+        };
+        for node in self.room.iter_mut().flat_map(Room::take_refusals) {
+            report(format!(
+                "server {} exited because its disk had ignored fsync and lost data; this counts as \
+                 a scripted crash",
+                node.0
+            ));
+        }
+        done.map_err(|error| match error {
+            Error::Stuck(reason) => Error::Script(format!(
+                "{script}: line {number}: {}",
+                ignored::rejection(line, &reason)
+            )),
+            error => error,
+        })
     }
 
     async fn execute(&mut self, number: usize, line: &[u8]) -> Result<(), Error> {
@@ -157,7 +206,7 @@ impl Master<'_> {
                     Some(format!("cannot send a message of {bytes} bytes: the limit is {most}"));
                 is_reported = true;
             }
-            (Some(room), Some(command)) => room.prepare(command).await?,
+            (Some(room), Some(command)) if report.is_none() => room.prepare(command).await?,
             // A zero byte here means a binary file. Only messages may hold zero bytes.
             (None, None) if line.contains(&0) => {
                 return Err(no_text(
@@ -165,8 +214,8 @@ impl Master<'_> {
                     Unreadable { line: number, cause: Cause::Zero },
                 ));
             }
-            // No cluster runs yet, or the line is not a command.
-            (None, Some(_)) | (_, None) => (),
+            // No cluster runs yet, or the line is not a valid command.
+            (_, Some(_) | None) => (),
         }
         // A blank line or a comment.
         if command.is_none() && report.is_none() {
@@ -207,13 +256,28 @@ impl Master<'_> {
     /// Executes a command that the checker has passed.
     async fn apply(&mut self, command: Command) -> Result<Outcome, Error> {
         let Some(recorder) = &mut self.recorder else {
-            return apply(&mut self.room, &mut self.disks, self.options, command, None).await;
+            return apply(
+                &mut self.room,
+                &mut self.disks,
+                self.options,
+                &self.awaited,
+                command,
+                None,
+            )
+            .await;
         };
         // The description comes first, because a signal may interrupt the command.
         recorder.describe(recorder::intent(&command));
         let journal = Some(recorder.journal());
-        let outcome =
-            apply(&mut self.room, &mut self.disks, self.options, command.clone(), journal).await?;
+        let outcome = apply(
+            &mut self.room,
+            &mut self.disks,
+            self.options,
+            &self.awaited,
+            command.clone(),
+            journal,
+        )
+        .await?;
         recorder.record_outcome(self.room.as_mut(), &command, &outcome);
         Ok(outcome)
     }
@@ -223,14 +287,21 @@ async fn apply(
     room: &mut Option<Room>,
     disks: &mut Option<Disks>,
     options: &Options,
+    awaited: &watch::Sender<Awaited>,
     command: Command,
     journal: Option<&mut Journal>,
 ) -> Result<Outcome, Error> {
+    if let Command::Experiment(Experiment::PrintText(text)) = &command {
+        streams::print(&[text, &b"\n"[..]].concat()).map_err(Error::Output)?;
+        return Ok(Outcome::Done);
+    }
     if let Some(room) = room {
         return room.apply(command).await;
     }
     if let Command::Start { nodes, clients } = command {
-        *room = Some(Room::start(options, nodes, clients, disks.take(), journal).await?);
+        *room = Some(
+            Room::start(options, nodes, clients, disks.take(), journal, awaited.clone()).await?,
+        );
     } else if command == Command::Experiment(Experiment::TrackDisks) {
         *disks = Some(Disks::attach(&options.program).map_err(Error::Disks)?);
     }

@@ -42,8 +42,8 @@ pub enum Command {
     Experiment(Experiment),
 }
 
-/// A command for durability experiments. The master never ignores such a command, because the
-/// output would then seem to be the result of a fault that has not happened.
+/// A command for experiments with disks and partitions. The master never ignores such a command,
+/// because the output would then seem to be the result of a fault that has not happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Experiment {
     /// Print the messages in the store of a dead node.
@@ -56,6 +56,12 @@ pub enum Experiment {
     TrackDisks,
     /// Inject a fault into the tracked disks of these nodes.
     Fault(DiskFault, Vec<NodeId>),
+    /// Disconnect these nodes from all others, and end any earlier partition.
+    Partition(Vec<NodeId>),
+    /// Reconnect all nodes.
+    HealPartition,
+    /// Print this text as a line.
+    PrintText(Vec<u8>),
 }
 
 /// A fault of a tracked disk.
@@ -98,6 +104,7 @@ impl Command {
             b"timeBombLeader" => words.number().map(Command::Bomb),
             b"skipSlots" => words.number().filter(|count| *count <= SKIP_MAX).map(Command::Skip),
             b"printChatLog" => words.index().map(Command::Print),
+            b"printText" => Some(Command::Experiment(Experiment::PrintText(words.rest().to_vec()))),
             name => Experiment::parse(name, words).map(Command::Experiment),
         }
     }
@@ -107,10 +114,11 @@ impl Experiment {
     fn parse(name: &[u8], mut arguments: Words<'_>) -> Option<Experiment> {
         let numbers = arguments.all_numbers()?;
         let node = |number: &u64| u16::try_from(*number).ok().map(NodeId);
-        let fault = |fault| {
+        let nodes = || {
             let nodes: BTreeSet<NodeId> = numbers.iter().map(node).collect::<Option<_>>()?;
-            Some(Experiment::Fault(fault, nodes.into_iter().collect()))
+            Some(Vec::from_iter(nodes))
         };
+        let fault = |fault| Some(Experiment::Fault(fault, nodes()?));
         match (name, &numbers[..]) {
             (b"printDisk", [number]) => node(number).map(Experiment::PrintDisk),
             (b"crashClient", &[client]) => client.try_into().ok().map(Experiment::CrashClient),
@@ -119,6 +127,8 @@ impl Experiment {
             (b"stallDisk", [_, ..]) => fault(DiskFault::Stall),
             (b"ignoreFsync", [_, ..]) => fault(DiskFault::IgnoreFsync),
             (b"cutPower", [_, ..]) => fault(DiskFault::CutPower),
+            (b"partition", [_, ..]) => nodes().map(Experiment::Partition),
+            (b"healPartition", []) => Some(Experiment::HealPartition),
             _ => None,
         }
     }

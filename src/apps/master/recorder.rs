@@ -146,6 +146,15 @@ fn experiment_intent(experiment: &Experiment) -> String {
             format!("The script restarts client {client} with an empty memory.")
         }
         Experiment::TrackDisks => "The script tracks which data each node has fsynced.".to_owned(),
+        Experiment::Partition(nodes) => {
+            let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
+            let noun = if ids.len() == 1 { "node" } else { "nodes" };
+            format!("A partition separates {noun} {} from the other nodes.", ids.join(", "))
+        }
+        Experiment::HealPartition => "The script reconnects all nodes.".to_owned(),
+        Experiment::PrintText(text) => {
+            format!("The script prints: {}", shortened(text, LINE_BYTES_MAX))
+        }
         Experiment::Fault(fault, nodes) => {
             let effect = |NodeId(node): &NodeId| match fault {
                 DiskFault::Stall => format!("The disk of node {node} stalls in every fsync."),

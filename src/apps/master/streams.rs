@@ -73,7 +73,7 @@ pub(super) fn lines(input: Box<dyn Read + Send>) -> io::Result<mpsc::Receiver<In
     Ok(received)
 }
 
-/// Reports on standard error which command was not executed, with its line number.
+/// Reports something about a line of the script on standard error.
 pub(super) fn report(script: &str, line: usize, why: &str) {
     // Errors are ignored: if standard error is closed, nobody reads it.
     let _ = writeln!(io::stderr(), "indelible: {script}: line {line}: {why}");

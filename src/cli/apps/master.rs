@@ -24,10 +24,12 @@ use crate::tools::local::journal::Journal;
 /// Run a test cluster on this machine, controlled by commands from a file or standard input.
 ///
 /// Each server and client is a separate process, and exits when the master does. Standard output
-/// contains only the lines that printChatLog and printDisk print, in the form `SLOT SENDER: text`.
+/// contains only the lines of printText, and those of printChatLog and printDisk, which have the
+/// form `SLOT SENDER: text`. A busy machine makes a run slower, but does not change its output.
+///
 /// Unknown and invalid commands are ignored. On a terminal, or with `--log info`, each ignored line
 /// is reported on standard error with the reason. A message that is too long is always reported,
-/// and skipped. The commands for durability experiments are never ignored: if one cannot be
+/// and skipped. The commands for experiments are never ignored: if one cannot be
 /// executed, the master exits with status 64, or with 69 if this system does not support it.
 ///
 /// If a server exits without the script asking for it, or the cluster rejects a message, the master
@@ -46,7 +48,10 @@ Commands:
   skipSlots N           make the leader leave the next N slots empty
   printChatLog I        print the messages that client I has received
 
-Commands for durability experiments:
+Commands for experiments:
+  partition I..         disconnect these servers from all others; clients still reach every server
+  healPartition         reconnect all servers
+  printText text..      print the text
   printDisk I           print the messages on the disk of the crashed server I, voted or decided
   crashClient I         kill client I
   restartClient I       start client I with an empty memory
@@ -131,7 +136,10 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
             Failure::new(Status::Usage, error)
         }
         master::Error::System(error) => Failure::system(&error),
-        master::Error::Script(_) => Failure::new(Status::Usage, error),
+        master::Error::Script(_) | master::Error::Stuck(_) => Failure::new(Status::Usage, error),
+        master::Error::Servers(_) | master::Error::Forked(..) => {
+            Failure::new(Status::Unavailable, error)
+        }
         master::Error::Disks(error) => setup_failure(&error),
         master::Error::Client(_) | master::Error::Output(_) => {
             Failure::new(Status::Internal, error)

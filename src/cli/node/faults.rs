@@ -2,6 +2,18 @@
 
 use crate::cli::common::message_loss::{FAULTS, LossArgs};
 
+/// The flags that only the master program passes to its nodes.
+#[derive(clap::Args, Debug)]
+pub(super) struct ScriptArgs {
+    /// Campaign and step down only on the orders of `indelible master`, never after a timeout
+    #[arg(long, env = "INDELIBLE_SCRIPTED", requires = "allow_faults", hide = true)]
+    pub(super) scripted: bool,
+    /// Drop all messages to this member from the start. This flag can be repeated
+    #[arg(long, env = "INDELIBLE_CUT_LINK", value_name = "ID", value_delimiter = ',')]
+    #[arg(requires = "allow_faults", hide = true)]
+    pub(super) cut_link: Vec<u16>,
+}
+
 /// The faults of a member.
 #[derive(clap::Args, Debug)]
 pub(super) struct FaultArgs {

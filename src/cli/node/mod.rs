@@ -31,7 +31,7 @@ use crate::storage::wal::{self, CommitMode, Identity, Options, Store};
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::tools::local::local_cluster::commit_flag;
 use crate::tools::local::{journal, tied};
-use faults::FaultArgs;
+use faults::{FaultArgs, ScriptArgs};
 use revive::{Own, ReviveArgs};
 use runner::serve;
 
@@ -184,6 +184,8 @@ pub(super) struct RunArgs {
     clients_per_address: usize,
     #[command(flatten)]
     faults: FaultArgs,
+    #[command(flatten)]
+    script: ScriptArgs,
     /// Simulate memory corruption: flip one bit when the command in this slot is applied
     #[arg(long, env = "INDELIBLE_CORRUPT_AT", value_name = "SLOT", hide = true)]
     #[arg(requires = "allow_faults")]

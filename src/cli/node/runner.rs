@@ -21,7 +21,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
 use crate::net::{http, tls};
 use crate::node::{self, Pace, Storage};
-use crate::paxos::{Slot, Wal};
+use crate::paxos::{NodeId, Slot, Wal};
 use crate::rsm::{Flip, Flipped};
 use crate::server::monitoring::{self, Monitor};
 use crate::server::transport::listener::listen;
@@ -255,6 +255,8 @@ impl<'a> Runner<'a> {
             .log_bytes(args.log_bytes)
             .member_commands(service.is_from_supervisor)
             .min_free(args.min_free)
+            .scripted(args.script.scripted)
+            .cut_links(args.script.cut_link.iter().copied().map(NodeId).collect())
             .reopen_log_file(Arc::clone(&self.reopen_log_file))
             .trace_at_once(args.trace_at_once || args.record_for_replay)
             .trace_texts(args.record_for_replay.then(|| texts::of(service)))

@@ -43,6 +43,7 @@ impl Replica {
         intake.adopt(adopted.mark, &adopted.commands);
         self.has_leader = true;
         self.election.on_elected();
+        self.script.on_elected();
         self.leadership = Leadership::Lead(Box::new(Lead {
             ballot,
             first: adopted.mark,

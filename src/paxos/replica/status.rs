@@ -88,7 +88,9 @@ impl Replica {
 
     /// Whether the decided mark or a peer's count waits for the next commit, or for its timer.
     pub(crate) fn has_delayed_records(&self) -> bool {
-        self.acceptor.state.mark() < self.learner.decided() || !self.peer_commitments.is_empty()
+        self.acceptor.state.mark() < self.learner.decided()
+            || !self.peer_commitments.is_empty()
+            || self.script.must_persist
     }
 
     /// Whether this node leads, as far as it knows.

@@ -1,10 +1,12 @@
-//! Executes the orders of `--allow-faults`: skipped slots, message loss, and crashes.
+//! Executes the orders of `--allow-faults`: skipped slots, message loss, crashes, and the
+//! elections of a scripted cluster.
 
 use tokio::sync::oneshot;
 
 use super::EventLoop;
 use crate::node::Event;
 use crate::node::trace::annotation::Fault;
+use crate::paxos::NodeId;
 use crate::wire::client::{Order, Role};
 
 impl EventLoop {
@@ -25,6 +27,7 @@ impl EventLoop {
             }
             Order::Heal if self.is_leader() => self.batcher.add_urgent(Event::Heal),
             Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
+            Order::Turn(_) | Order::StepDown | Order::Persist => (),
         }
         self.defer(move |this| {
             // A send error means that the requester is gone.
@@ -32,15 +35,14 @@ impl EventLoop {
         });
     }
 
-    /// Injects message loss or a crash. Refuses a crash or a skip unless this node leads.
+    /// Completes an order. Refuses a crash or a skip unless this node leads.
     fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
         match order {
             Order::Heal => Ok(()),
             Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => Err(self.not_leader()),
             Order::Skip(_) => Ok(()),
             Order::Lose { to, percent } => {
-                self.record_fault(Fault::LinkLoss { to: *to, percent: *percent });
-                self.network.set_loss(*to, *percent);
+                self.set_loss(*to, *percent);
                 Ok(())
             }
             Order::Bomb(fuse) => {
@@ -48,7 +50,25 @@ impl EventLoop {
                 self.network.arm_crash(*fuse);
                 Ok(())
             }
+            Order::Turn(turn) => {
+                self.node.set_turn(turn.clone());
+                Ok(())
+            }
+            Order::StepDown => {
+                self.node.request_step_down();
+                Ok(())
+            }
+            Order::Persist => {
+                self.node.request_persist();
+                Ok(())
+            }
         }
+    }
+
+    /// Drops this percentage of all further messages to a peer.
+    pub(super) fn set_loss(&mut self, to: NodeId, percent: u8) {
+        self.record_fault(Fault::LinkLoss { to, percent });
+        self.network.set_loss(to, percent);
     }
 
     fn record_fault(&self, fault: Fault) {

@@ -5,13 +5,16 @@
 //!
 //! The *bomb* fault kills the leader right after its Nth Prepare or Accept to another node. That
 //! message still reaches its socket, and no later one does. The bomb is implemented here because
-//! only the network knows which messages are sent, and in which order.
+//! only the network knows which messages are sent, and in which order. In a scripted cluster, the
+//! bomb counts only the first copy of each message, even on a cut link, because timers decide how
+//! many copies follow.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::peers::Peers;
-use crate::paxos::{Envelope, Message, Network, NodeId, Released};
+use crate::paxos::{Ballot, Envelope, Message, Network, NodeId, Released, Slot};
 use crate::server::output::trace_file::Annotator;
 use crate::server::transport::outgoing::{Outgoing, Traffic};
 use crate::wire::drop::{Dropper, Loss};
@@ -25,6 +28,8 @@ pub(crate) struct PeerNetwork {
     /// The time at which the oldest held-back Decide was produced.
     waiting_since: Option<Instant>,
     fuse: Option<u64>,
+    /// In a scripted cluster, the ballot and the end of the newest proposal to each peer.
+    proposed: Option<BTreeMap<NodeId, (Ballot, Slot)>>,
     annotator: Option<Annotator>,
 }
 
@@ -45,9 +50,20 @@ pub(crate) const DECIDE_DELAY: Duration = Duration::from_millis(1);
 const CRASH_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl PeerNetwork {
-    pub(crate) fn new(source: Arc<Peers>, annotator: Option<Annotator>) -> PeerNetwork {
-        let (seen, peers, waiting_since, fuse) = (0, Vec::new(), None, None);
-        let mut network = PeerNetwork { source, seen, peers, waiting_since, fuse, annotator };
+    pub(crate) fn new(
+        source: Arc<Peers>,
+        annotator: Option<Annotator>,
+        is_scripted: bool,
+    ) -> PeerNetwork {
+        let mut network = PeerNetwork {
+            source,
+            seen: 0,
+            peers: Vec::new(),
+            waiting_since: None,
+            fuse: None,
+            proposed: is_scripted.then(BTreeMap::new),
+            annotator,
+        };
         network.refresh_peers();
         network
     }
@@ -122,6 +138,22 @@ impl PeerNetwork {
         }
     }
 
+    /// Returns whether a message counts for the bomb. It must see every message, even while no bomb
+    /// is armed, to recognize later copies.
+    fn burns_fuse(&mut self, envelope: &Envelope, is_dropped: bool) -> bool {
+        let position = match &envelope.message {
+            Message::Prepare(prepare) => (prepare.ballot, Slot(0)),
+            Message::Accept(accept) => (accept.run.ballot, accept.run.end()),
+            _ => return false,
+        };
+        let Some(proposed) = &mut self.proposed else { return !is_dropped };
+        let is_new = proposed.get(&envelope.to).is_none_or(|newest| *newest < position);
+        if is_new {
+            proposed.insert(envelope.to, position);
+        }
+        is_new
+    }
+
     /// Waits until all sent messages are in their sockets, then kills this process.
     fn crash(&self) {
         self.peers.iter().for_each(|peer| peer.outgoing.flush());
@@ -150,15 +182,13 @@ impl Network for PeerNetwork {
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == envelope.to) else {
             return false;
         };
-        if peer.dropper.as_mut().is_some_and(Dropper::drops) {
-            return true;
-        }
-        if let Some(left) = &mut self.fuse
-            && matches!(envelope.message, Message::Prepare(_) | Message::Accept(_))
+        let is_dropped = peer.dropper.as_mut().is_some_and(Dropper::drops);
+        if self.burns_fuse(envelope, is_dropped)
+            && let Some(left) = &mut self.fuse
         {
             *left -= 1;
         }
-        false
+        is_dropped
     }
 
     fn send(&mut self, released: Released) {

@@ -55,6 +55,8 @@ pub enum Driving {
 pub struct State {
     /// The number of `Send` orders whose message has no reply yet.
     pub pending: u64,
+    /// The number of `Send` orders whose message has not reached a leader's queue yet.
+    pub unqueued: u64,
     /// The client has received every decided message below this slot.
     pub seen: Slot,
 }

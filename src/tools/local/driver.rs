@@ -121,8 +121,13 @@ impl Driver {
                 Ok(())
             }
             Drive::Sync(id) => {
-                let pending = self.sent - self.progress.borrow().answered;
-                self.send_answer(&Driving::State(id, State { pending, seen: self.seen })).await
+                let Progress { handed_over, answered } = *self.progress.borrow();
+                let state = State {
+                    pending: self.sent - answered,
+                    unqueued: self.sent - handed_over,
+                    seen: self.seen,
+                };
+                self.send_answer(&Driving::State(id, state)).await
             }
             Drive::PrintLog(id) => self.print(id).await,
         }

@@ -5,6 +5,7 @@
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
 use super::idle::{self, Started, Verdict};
@@ -30,6 +31,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The maximum polling interval.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+type Connecting = BoxFuture<'static, Option<Probe>>;
 
 impl LocalCluster {
     /// Asks all live nodes for their status concurrently. The answers are sorted by node, with
@@ -189,12 +192,22 @@ impl LocalCluster {
         self.nodes.get_mut(usize::from(node.0))?.probe.take()
     }
 
-    fn connect(&self, node: NodeId) -> impl Future<Output = Option<Probe>> + use<> {
+    /// Opens a new connection to a node.
+    pub(crate) fn connect(&self, node: NodeId) -> impl Future<Output = Option<Probe>> + use<> {
+        self.connector(node)()
+    }
+
+    /// Returns a function that opens connections to a node, and does not borrow the cluster.
+    pub(crate) fn connector(&self, node: NodeId) -> impl Fn() -> Connecting + use<> {
         let address = self.places.get(usize::from(node.0)).map(|place| place.address.clone());
         let name = self.cluster().identity();
-        let timeout =
-            STATUS_TIMEOUT * u32::from((self.cluster().members() / NODES_PER_TIMEOUT).max(1));
-        async move { Probe::dial(&address?, &name, timeout).await.ok() }
+        let timeout = self.query_timeout.unwrap_or_else(|| {
+            STATUS_TIMEOUT * u32::from((self.cluster().members() / NODES_PER_TIMEOUT).max(1))
+        });
+        move || {
+            let (address, name) = (address.clone(), name.clone());
+            Box::pin(async move { Probe::dial(&address?, &name, timeout).await.ok() })
+        }
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) fn tests() -> Vec<Trial> {
         need::test(&name("all_clear_returns_while_disks_are_stalled"), &[seccomp], stalled),
         need::test(&name("a_refusal_after_lost_data_is_a_scripted_crash"), &[seccomp], refusal),
         need::test(&name("a_client_that_outlives_lost_data_is_reported"), &[seccomp], outlived),
+        need::test(&name("a_refusal_is_reported_on_request"), &[seccomp], reported_refusal),
+        need::test(&name("two_values_in_one_slot_are_an_error"), &[seccomp], forked),
         need::test(&name("grade_skips_only_what_cannot_run"), &[seccomp, gcc], unsupported),
     ]
 }
@@ -41,6 +43,9 @@ fn impossible() -> Result<(), Failed> {
     let cases = [
         ("", "cutPower", "expected `cutPower SERVER...`"),
         ("start 1 0\n", "cutPower 0", "requires `trackDisks`"),
+        ("start 1 0\n", "partition", "expected `partition SERVER...`"),
+        ("start 1 0\n", "partition 0 1", "there is no server 1"),
+        ("", "healPartition", "no valid `start`"),
         ("start 1 0\n", "printDisk 0", "the server is running"),
         ("start 1 1\n", "restartClient 0", "already running"),
         ("start 1 1\ncrashClient 0\n", "crashClient 0", "already down"),
@@ -65,6 +70,8 @@ fn stalled() -> Result<(), Failed> {
         // Idle servers never notice the stall.
         ("stallDisk 0 1 2\nallClear\nprintChatLog 0", "0 0: a\n"),
         ("stallDisk 0\nsendMessage 0 b\nallClear\nprintChatLog 0", both),
+        // The leader blocks in the promise with which it would fill the hole.
+        ("skipSlots 1\nstallDisk 0\nsendMessage 0 b\nallClear\nprintChatLog 0", "0 0: a\n2 0: b\n"),
         ("stallDisk 0 1\nsendMessage 0 b\nallClear\ncutPower 2\nprintDisk 2", both),
         (
             "stallDisk 2\nsendMessage 0 b\nallClear\ncrashServer 2\ncutPower 2\nprintDisk 2",
@@ -97,6 +104,37 @@ fn refusal() -> Result<(), Failed> {
         "The disk of node 1 stalls",
     ];
     check_page(&page, &texts)
+}
+
+/// Fails if `--log info` does not explain why a restarted server is down, or does so twice.
+fn reported_refusal() -> Result<(), Failed> {
+    let data = data()?;
+    let script = format!(
+        "{TRACKED}ignoreFsync 2\nsendMessage 0 b\ncutPower 2\nrestartServer 2\nallClear\nallClear"
+    );
+    let master = Master::start_with(data.path(), &["--log", "info"])?;
+    let finished = master.finish(script.as_bytes(), TIMEOUT)?;
+    check_failure(&finished, 0, &["server 2 exited because its disk had ignored fsync"]);
+    Ok(())
+}
+
+/// Fails if the exits after a fork count as scripted crashes, or if the error blames clones.
+fn forked() -> Result<(), Failed> {
+    // In the second script, the honest server 2 is on the side that stops.
+    for (fault, forgetful, last) in
+        [("ignoreFsync 0 1", "0", "2"), ("cutPower 2\nignoreFsync 1", "2", "0")]
+    {
+        let script = format!(
+            "{TRACKED}{fault}\nsendMessage 0 b\ncrashClient 0\ncutPower 0 1 2\nrestartServer 1\n\
+             restartServer {forgetful}\nrestartClient 0\nsendMessage 0 c\nrestartServer {last}\n\
+             allClear"
+        );
+        let data = data()?;
+        let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?;
+        let texts = ["two different values in slot 1", "--keep", "audit"];
+        check_failure(&finished, exit::UNAVAILABLE, &texts);
+    }
+    Ok(())
 }
 
 /// Fails if `allClear` waits forever for a message whose predecessor the cluster has lost.

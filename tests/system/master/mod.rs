@@ -5,9 +5,11 @@ mod commit;
 mod experiments;
 mod failures;
 mod grade;
+mod partitions;
 mod process;
 mod random_scripts;
 mod replay;
+mod suspended;
 
 use libtest_mimic::Trial;
 
@@ -18,9 +20,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         experiments::tests(),
         failures::tests(),
         grade::tests(),
+        partitions::tests(),
         process::tests(),
         random_scripts::tests(),
         replay::tests(),
+        suspended::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

@@ -20,7 +20,7 @@ type Body = fn() -> Result<(), Failed>;
 
 pub(crate) fn tests() -> Vec<Trial> {
     let all: [(&str, Body); 18] = [
-        ("a_stopped_server_does_not_stop_the_room", stopped_servers),
+        ("a_stopped_follower_does_not_stop_the_room", stopped_servers),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
         ("a_master_that_nobody_reads_ends", nobody_reads),
         ("two_masters_live_side_by_side", side_by_side),
@@ -80,8 +80,8 @@ pub(super) fn servers(master: &Master) -> Result<Vec<Process>, Failed> {
     Ok(found)
 }
 
-/// Stops each server in turn. This includes the leader, because leadership stays in place until the
-/// leader is stopped. Messages are decided meanwhile, and at the end all clients know them.
+/// Stops each follower in turn. Messages are decided meanwhile, and at the end all clients know
+/// them. `suspended` also stops the leader, for which the master waits.
 fn stopped_servers() -> Result<(), Failed> {
     const STOPPED: Duration = Duration::from_secs(2);
     let data = data()?;
@@ -89,7 +89,7 @@ fn stopped_servers() -> Result<(), Failed> {
     let servers = servers(&master)?;
     assert_eq!(servers.len(), 3, "three servers among the master's processes");
     let mut log = vec!["0 0: first".to_owned()];
-    for (at, server) in servers.into_iter().enumerate() {
+    for (at, server) in servers.into_iter().enumerate().skip(1) {
         server.signal(Signal::STOP);
         let since = Instant::now();
         master.say(&format!("sendMessage 1 number {at} is stopped"))?;
