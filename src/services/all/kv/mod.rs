@@ -4,6 +4,8 @@
 //! removes the current value of a key. `docs/kv.md` is the manual.
 
 pub(crate) mod client;
+#[cfg(feature = "bench")]
+pub(crate) mod encoding;
 mod error;
 mod watch;
 

@@ -1,0 +1,30 @@
+//! The messages of `KvClient`, for a benchmark that needs its own connection to the leader.
+
+use bytes::Bytes;
+
+use super::Condition;
+use super::client::{query_for, write_for};
+use crate::services::all::topics::{Action, Answer, Command, Data};
+
+/// Encodes a write. The previous release stores a value as a register.
+pub fn put(key: &str, bytes: Bytes, as_register: bool) -> Bytes {
+    let data = Data { is_json: false, bytes };
+    let action = if as_register { Action::Keep(data) } else { Action::Put(data) };
+    Command::from(write_for(key, action, Condition::Always)).encode()
+}
+
+/// Encodes the query for a value.
+#[must_use]
+pub fn get(key: &str, as_register: bool) -> Option<Bytes> {
+    let query = query_for(key);
+    Some(if as_register { query.fallback()? } else { query }.encode())
+}
+
+/// Returns the value in the answer to [`get`].
+#[must_use]
+pub fn value(answer: &[u8]) -> Option<Bytes> {
+    match crate::wire::codec::decode(answer) {
+        Ok(Answer::Last { mut events, .. }) => Some(events.pop()?.1.data.bytes),
+        _ => None,
+    }
+}
