@@ -13,6 +13,7 @@ use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::cluster::{Cluster, RENUMBER};
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
+use crate::storage::wal::Contents;
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::text::{self, terminal::harmless};
 use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, stream};
@@ -206,13 +207,14 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
     check_service(&stores, service, flags.service())?;
     let stores = stores.erasing(args.erase_hidden).accepting_loss(args.accept_loss);
     let recovered = stores.back_up(service.machine, target)?;
+    let first_slot = folders.iter().map(|it| Contents::first_slot(it)).max().unwrap_or_default();
     report(
         target,
         &format!(
             "{}: {name} ({}), {} slots decided and {} accepted, {} entries, {}",
             target.display(),
             service.name,
-            recovered.decided,
+            recovered.decided.since(first_slot),
             recovered.accepted,
             recovered.entries,
             size(recovered.bytes)

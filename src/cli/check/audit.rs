@@ -138,10 +138,11 @@ fn audit(
 ) -> Result<Proof, Ended> {
     let named = named(args, opened)?;
     let mut logs = Vec::new();
-    for Opened { name, storage, .. } in opened {
+    for Opened { name, path, storage } in opened {
         let identity = storage.wal.identity();
         let store = (identity.node, identity.incarnation);
         let log = StoreLog::read(name, store, storage.wal.records())?;
+        let log = log.with_first_slot(Contents::first_slot(path));
         rows.push(Row::of(&log));
         logs.push(log);
     }

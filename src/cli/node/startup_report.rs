@@ -7,7 +7,7 @@ use tracing::Level;
 
 use crate::apps::master::counted;
 use crate::cli::common::logging::{self, Format};
-use crate::paxos::NodeId;
+use crate::paxos::{NodeId, Slot, Wal};
 use crate::server::{Meter, Stats, monitoring};
 use crate::storage::disk::stderr;
 use crate::storage::wal::Store;
@@ -15,6 +15,8 @@ use crate::storage::wal::Store;
 /// The contents of a node's store before it has contacted any peer.
 pub(super) struct StartupReport {
     node: NodeId,
+    /// The first slot of the cluster's log, which is not 0 after a restore.
+    first_slot: Slot,
     stored_slots: u64,
     has_snapshot: bool,
 }
@@ -26,9 +28,11 @@ impl StartupReport {
             && logging::format() == Format::Text
             && tracing::enabled!(Level::WARN);
         let state = is_wanted.then(|| wal.state())?;
+        let first_slot = wal.restored().map_or(Slot(0), |beginning| beginning.slot);
         Some(StartupReport {
             node,
-            stored_slots: state.mark().0 + state.votes(state.mark()).count() as u64,
+            first_slot,
+            stored_slots: state.mark().since(first_slot) + state.votes(state.mark()).count() as u64,
             has_snapshot: state.trimmed().0 > 0,
         })
     }
@@ -39,7 +43,8 @@ impl StartupReport {
         wait_for(meter, |_| true).await;
         let slots = counted(self.stored_slots, "slot");
         self.print_line(&match (self.stored_slots, self.has_snapshot) {
-            (0, _) => "started with an empty log. Waiting for a leader.".to_owned(),
+            (0, false) => "started with an empty log. Waiting for a leader.".to_owned(),
+            (0, true) => "started from a restored backup. Waiting for a leader.".to_owned(),
             (_, false) => format!("recovered {slots} from its write-ahead log."),
             (_, true) => format!("recovered {slots} from its snapshot and write-ahead log."),
         });
@@ -48,7 +53,8 @@ impl StartupReport {
         let Some(stats) = wait_for(meter, is_caught_up).await else { return };
         // A node without peers has decided any further slots by itself.
         if !stats.sent.is_empty() {
-            self.print_line(&match stats.status.decided.0.saturating_sub(self.stored_slots) {
+            let decided_slots = stats.status.decided.since(self.first_slot);
+            self.print_line(&match decided_slots.saturating_sub(self.stored_slots) {
                 0 => "was already up to date.".to_owned(),
                 missed => format!("fetched {missed} more from its peers."),
             });

@@ -134,7 +134,7 @@ impl StatsRecorder {
             kept_up_at: counters.kept_up_at,
             at: Instant::now(),
             view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
-            missing_slots: replica.lag() + unapplied,
+            missing_slots: node.count_missing(replica.lag() + unapplied),
             damage: DamageStats {
                 waiting: node.unrepaired().filter(|part| !part.is_lost).count() as u64,
                 lost: node.unrepaired().filter(|part| part.is_lost).count() as u64,

@@ -52,6 +52,13 @@ impl Contents {
         Some(super::members::read(path).ok()??.0.into_keys().collect())
     }
 
+    /// Reads the first slot of the cluster's log. That is 0 unless the cluster was restored from a
+    /// backup, and also if the file `restored` is damaged.
+    #[cfg(feature = "cli")]
+    pub(crate) fn first_slot(path: &Path) -> crate::paxos::Slot {
+        super::restored::read(path).ok().flatten().map(|state| state.slot).unwrap_or_default()
+    }
+
     /// The identity of the store.
     #[must_use]
     pub fn identity(&self) -> &Identity {
@@ -83,7 +90,7 @@ impl Contents {
 }
 
 /// Copies a log and the files that are needed to open it.
-fn copy_log(store: &Path) -> Result<TempDir, Error> {
+pub(super) fn copy_log(store: &Path) -> Result<TempDir, Error> {
     let temporary = std::env::temp_dir();
     // The temporary folder may be on the same read-only disk as the store.
     let no_folder = |error| {

@@ -14,7 +14,7 @@ use crate::paxos::{Ballot, ClientId, Command, PValue, Record, RequestNumber, Slo
 /// The evidence for the slots below the highest decided mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Slots {
-    /// The number of slots below the highest decided mark.
+    /// The number of slots from the cluster's first slot up to the highest decided mark.
     pub decided: u64,
     /// The number of slots for which the records show a majority in one ballot.
     pub proved: u64,
@@ -40,10 +40,12 @@ pub(super) fn sweep(
 ) -> Result<Slots, Refuted> {
     let mut spans = spans(logs);
     spans.sort_by_key(|span| span.first);
-    let found = Slots { decided: decided.0, ..Slots::default() };
+    // The lowest, so that no record is skipped if the stores disagree.
+    let first_slot = logs.iter().map(|log| log.first_slot).min().unwrap_or_default();
+    let found = Slots { decided: decided.since(first_slot), ..Slots::default() };
     let requests = HashMap::new();
     let mut sweep = Sweep { logs, configurations, decided, found, requests };
-    let (mut slot, mut ahead, mut here) = (Slot(0), spans.iter().peekable(), Vec::new());
+    let (mut slot, mut ahead, mut here) = (first_slot, spans.iter().peekable(), Vec::new());
     loop {
         while let Some(span) = ahead.next_if(|span| span.first <= slot) {
             here.push(span);

@@ -12,6 +12,8 @@ pub struct StoreLog<'a> {
     incarnation: Incarnation,
     records: &'a [(u64, Record)],
     pub(super) state: AcceptorState,
+    /// The first slot of the cluster's log, which is not 0 after a restore.
+    pub(super) first_slot: Slot,
     /// The slot below which votes may have been lost, through damage or with a replaced store.
     lost_below: Slot,
     pub(super) read: Read,
@@ -60,10 +62,16 @@ impl<'a> StoreLog<'a> {
             incarnation,
             records,
             state: AcceptorState::default(),
+            first_slot: Slot(0),
             lost_below: Slot(0),
             read: Read::default(),
         };
         Reader::new(log).read()
+    }
+
+    /// Sets the slot at which a restored cluster began. Earlier slots are not part of its log.
+    pub(crate) fn with_first_slot(self, first_slot: Slot) -> StoreLog<'a> {
+        StoreLog { first_slot, ..self }
     }
 
     /// The name of the store in reports.

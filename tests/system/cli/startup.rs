@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 
+use indelible::cluster::Service;
 use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
@@ -10,12 +11,15 @@ use rustix::process::Signal;
 use super::local_command::start_with;
 use super::terminal::Terminal;
 use crate::support::need::Need::Network;
-use crate::support::{Run, TIMEOUT, TestCluster, data, exit, indelible, test, test_if, until};
+use crate::support::{
+    Run, TIMEOUT, TestCluster, data, exit, indelible, only, options, test, test_if, until,
+};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("cli::startup::local_reports_why_its_nodes_exit", failed_local),
         test("cli::startup::node_reports_its_recovery_only_in_a_terminal", recovery),
+        test("cli::startup::a_restored_cluster_counts_only_its_own_slots", restored),
         test("cli::startup::node_warns_if_it_reaches_no_peer", no_peer),
         test_if(
             "cli::startup::foreign_address_suggests_the_listen_flag",
@@ -84,6 +88,53 @@ async fn recovery() -> Result<(), Failed> {
     let log = cluster.log(NodeId(0));
     let line = log.lines().find(|line| line.contains(" recovered node=0 ")).ok_or(&log)?;
     assert!(line.ends_with(concat!(" version=", env!("CARGO_PKG_VERSION"))), "{line}");
+    Ok(())
+}
+
+/// Fails if a starting node, `audit` or `backup --from-store` takes a slot number for a count.
+async fn restored() -> Result<(), Failed> {
+    const FIRST_SLOT: u64 = 634_850_893_150_000;
+    const NODE: NodeId = NodeId(2);
+    let old = TestCluster::chat_alone(1, &[]).await?;
+    old.send("before\n")?;
+    old.command("backup --to backup").run()?.success()?;
+    let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
+    let nodes = [0, 1, 2].map(NodeId);
+    for node in nodes {
+        cluster.wipe(node)?;
+        let line = format!("restore --id={} --ballast=0 --first-slot={FIRST_SLOT}", node.0);
+        cluster.on_store(node, &line).arg(old.path("backup")).run()?.success()?;
+    }
+    cluster.up().await?;
+    cluster.send("after\n")?;
+    cluster.ready(TIMEOUT).await?;
+    for node in nodes {
+        cluster.shut_down(node).await?;
+    }
+    let audit = cluster.offline("audit --json node-0 node-1 node-2").run()?.json();
+    let ends = audit["stores"].as_array().into_iter().flatten().map(|it| it["decided"].as_u64());
+    let count = ends.max().flatten().ok_or_else(|| audit.to_string())? - FIRST_SLOT;
+    assert!(audit["slots"]["decided"] == count && audit["slots"]["proved"] == count, "{audit}");
+    let mut backup = cluster.offline("backup --to again --from-store node-0 node-1 node-2");
+    backup.run()?.prints(0, &format!(", {count} slots decided"))?;
+
+    cluster.restart(&nodes[..2]).await?;
+    let report_of = |command| -> Result<String, Failed> {
+        let mut node = Terminal::start(command)?;
+        let report = node.read_through("Node 2 is ready")?;
+        node.interrupt().map(|_| report)
+    };
+    let count_after = |report: &str, text: &str| {
+        let number = report.split_once(text).and_then(|(_, rest)| rest.split(' ').next());
+        number.and_then(|it| it.parse::<u64>().ok()).unwrap_or(0)
+    };
+    // An election may add a slot, so the counts are not exact.
+    let report = report_of(cluster.node(NODE, ""))?;
+    assert!((1..100).contains(&count_after(&report, "Node 2 recovered ")), "{report}");
+    assert!(count_after(&report, "Node 2 fetched ") < 100, "{report}");
+    cluster.wipe(NODE)?;
+    let report = report_of(cluster.on_store(NODE, "replace 2 --ballast=0 --yes"))?;
+    assert!((1..100).contains(&count_after(&report, "Node 2 fetched ")), "{report}");
     Ok(())
 }
 

@@ -74,8 +74,11 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
     if !status.votes {
         add("NodeNotVoting", format!("node {node} is not voting yet: {SEE_LOG}"));
     }
+    // An empty store is at slot 0, but a restored cluster has no slots before its first one.
+    let restored = report.introduction.as_ref().and_then(|introduction| introduction.restored);
+    let reached = restored.map_or(status.decided, |beginning| beginning.slot.max(status.decided));
     // The members answer at different times, so the lag of a busy one may be an illusion.
-    let lag = statuses(reports).map(|other| other.decided.since(status.decided)).max().unwrap_or(0);
+    let lag = statuses(reports).map(|other| other.decided.since(reached)).max().unwrap_or(0);
     if status.catching_up && lag > Limits::default().window_slots {
         add(
             "NodeBehind",

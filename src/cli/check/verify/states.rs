@@ -39,13 +39,13 @@ fn summary(states: &[ReplicaState], verdict: StateVerdict) -> String {
     let (word, slot) = parts(verdict);
     let Some(slot) = slot else { return format!("{word}: no states could be compared") };
     let compared = states.iter().filter(|state| state.hashes.contains_key(&slot)).count();
-    format!("{word}: the states of {compared} of {} replicas after {slot} slots", states.len())
+    format!("{word}: the states of {compared} of {} replicas at slot {slot}", states.len())
 }
 
 /// Returns the error message, if the states differ.
 pub(super) fn error(verdict: StateVerdict) -> Option<String> {
     let StateVerdict::Differ(slot) = verdict else { return None };
-    Some(format!("the replica states differ after applying {slot} slots"))
+    Some(format!("the replica states differ at slot {slot}"))
 }
 
 /// Returns the name of a verdict, and the slot that it is about.
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn only_different_states_are_an_error() {
         assert_eq!(error(StateVerdict::Identical(Slot(12))), None);
-        let expected = "the replica states differ after applying 12 slots";
+        let expected = "the replica states differ at slot 12";
         assert_eq!(error(StateVerdict::Differ(Slot(12))).as_deref(), Some(expected));
     }
 }
