@@ -61,6 +61,11 @@ impl Replica {
         self.learner.source.attempts_left = ATTEMPTS;
     }
 
+    /// The source of the last snapshot, while this node still catches up from it.
+    pub(crate) fn snapshot_source(&self) -> Option<NodeId> {
+        self.learner.source.peer
+    }
+
     /// The number of installed snapshots whose source no longer had the slots after them.
     pub(crate) fn gaps_after_snapshots(&self) -> u64 {
         self.learner.source.gaps

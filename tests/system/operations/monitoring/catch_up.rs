@@ -38,7 +38,8 @@ async fn learner_sync() -> Result<(), Failed> {
     cluster.wait_for_log(LATE, &line).await?;
     until("the metric counts the slots", async || {
         let (_, page) = get(ports.port(0), "/metrics")?;
-        Ok(value(&page, "indelible_fetched_slots_total")? as u64 == end)
+        // The metric is absent until the node has published its first statistics.
+        Ok(value(&page, "indelible_fetched_slots_total").is_ok_and(|count| count as u64 == end))
     })
     .await?;
     cluster.shut_down(LATE).await?;
@@ -47,11 +48,13 @@ async fn learner_sync() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the line is logged before the snapshot has replaced the state.
+/// Fails if the line is logged before the snapshot has replaced the state, or if the time of the
+/// catch-up leaves out the transfer.
 async fn transfer() -> Result<(), Failed> {
     let mut cluster = with_a_late_node(&PACE).await?;
     cluster.restart(&[LATE]).await?;
     cluster.wait_for_log(LATE, "snapshot transfer ended").await?;
+    cluster.wait_for_log(LATE, "learner sync: fetched a snapshot from node ").await?;
     let log = cluster.log(LATE);
     assert!(!log.contains("applied all slots before 0 "), "{log}");
     Ok(())
