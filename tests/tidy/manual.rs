@@ -36,6 +36,21 @@ fn troubleshooting_has_every_alert() {
     assert_eq!(names, [""; 0], "docs/troubleshooting.md lacks these alerts");
 }
 
+/// Fails if `inspect --records` can print a kind of record that the manual does not explain.
+#[test]
+fn guarantees_explain_every_record() {
+    let page = read(&in_root("docs/guarantees.md"));
+    let source = read(&in_root("src/paxos/durable/record.rs"));
+    let lines = source.lines().skip_while(|line| *line != "pub enum Record {");
+    let variants = lines.take_while(|line| *line != "}").filter_map(|line| {
+        let (name, _) = line.strip_prefix("    ")?.split_once([' ', '('])?;
+        name.starts_with(char::is_uppercase).then_some(name)
+    });
+    let unexplained = variants.filter(|name| !page.contains(&format!("| `{name} ")));
+    // A repair adds `Lost` in memory, and no log contains it.
+    assert_eq!(Vec::from_iter(unexplained), ["Lost"]);
+}
+
 /// Fails if the manual and `--help` list different exit statuses.
 #[test]
 fn troubleshooting_has_every_exit_status() {

@@ -3,7 +3,7 @@
 mod records;
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
 use crate::services::hosted::BoxedMachine;
 use crate::services::table::{self, ServiceSpec};
-use crate::storage::wal::{self, Contents};
+use crate::storage::wal::{self, Contents, Identity};
 use crate::text::{self, invocation::PROGRAM};
 
 /// Read the store of a stopped member.
@@ -34,8 +34,8 @@ Records:
   Learned slot 7 [..]       it fetched this decided command from a peer
   Decided 8                 all slots below 8 are decided
   Trimmed 5                 a snapshot replaced the slots below 5
-  -- fsync                  the commit ends; its records shared this fsync
-The other records track the members and their stores.
+  -- commit                 the commit ends; its records were written together
+The other records track the members and their stores: see docs/guarantees.md.
 
 Examples:
   indelible inspect /var/lib/indelible/0
@@ -54,7 +54,8 @@ pub(crate) struct InspectArgs {
     #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
     held: bool,
     /// Print the write-ahead log in order, with a line for each record. A record that holds several
-    /// slots has a line for each slot
+    /// slots has a line for each slot. If the log is corrupted, print its intact records and exit
+    /// with status 74
     #[arg(long, env = "INDELIBLE_RECORDS", conflicts_with_all = ["entries", "held"])]
     records: bool,
     /// Print the result as one JSON object, or as one object per line with --records. Has no effect
@@ -67,21 +68,12 @@ pub(crate) struct InspectArgs {
 const PAGE_BYTES: usize = 1 << 20;
 
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
-    let storage = paths::read_store(&args.store)?;
-    let service = table::of_store(&storage.wal.identity().cluster, storage.wal.service());
-    let service = service.map_err(|unknown| {
-        let store = quote_os(&args.store);
-        let advice = format!(
-            "Run `{PROGRAM} audit --no-replay {store}` to see the promised ballot and the log \
-             slots in this store"
-        );
-        Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
-    })?;
-    let mut out = io::BufWriter::new(io::stdout().lock());
     if args.records {
-        let printed = records::print(&mut out, storage.wal.records(), service, args.json);
-        return printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error));
+        return records::run(&args.store, args.json);
     }
+    let storage = paths::read_store(&args.store)?;
+    let service = service_of(&args.store, storage.wal.identity(), storage.wal.service())?;
+    let mut out = io::BufWriter::new(io::stdout().lock());
     let (machine, state) = (service.machine, storage.wal.state());
     // Replay the log up to its mark, below which every slot is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
@@ -106,6 +98,22 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
     // An unreadable archive page looks empty and cuts the output short, so report the error now.
     Ok(executor.archive_mut().check().map_err(node::Error::<wal::Error>::Shelf)?)
+}
+
+/// Returns the service of a store. `recorded` is the service name in the store, if it has one.
+fn service_of(
+    store: &Path,
+    identity: &Identity,
+    recorded: Option<&str>,
+) -> Result<&'static ServiceSpec, Failure> {
+    table::of_store(&identity.cluster, recorded).map_err(|unknown| {
+        let store = quote_os(store);
+        let advice = format!(
+            "Run `{PROGRAM} audit --no-replay {store}` to see the promised ballot and the log \
+             slots in this store"
+        );
+        Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
+    })
 }
 
 /// Returns the first slot to read from the log instead of the archive. That is the log's first

@@ -76,7 +76,12 @@ pub(crate) fn expand_stores(paths: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Opens a store for a command that only reads it.
 pub(crate) fn read_store(path: &Path) -> Result<Storage<Contents, ReadOnlyArchive>, Failure> {
-    Storage::read(path).map_err(|error| match error {
+    Storage::read(path).map_err(|error| unreadable_store(path, error))
+}
+
+/// Returns the failure of a command that cannot read the store at `path`.
+pub(crate) fn unreadable_store(path: &Path, error: node::Error<wal::Error>) -> Failure {
+    match error {
         // Any folder with an entry named `log` looks like a damaged store.
         node::Error::Log(wal::Error::Missing(_) | wal::Error::Damaged { .. })
             if !is_store(path) =>
@@ -91,7 +96,7 @@ pub(crate) fn read_store(path: &Path) -> Result<Storage<Contents, ReadOnlyArchiv
             Failure::new(Status::Busy, line)
         }
         error => error.into(),
-    })
+    }
 }
 
 /// Refuses a path that is evidently not meant as the store of member `id`: a file, or a path near

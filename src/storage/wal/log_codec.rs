@@ -172,7 +172,7 @@ impl LogEncoder {
 }
 
 /// The number of the log's first value according to a trim record; 0 for any other record.
-fn first_after(record: &Record) -> u64 {
+pub(super) fn first_after(record: &Record) -> u64 {
     if let Record::Trimmed { first_record, .. } = record { *first_record } else { 0 }
 }
 
@@ -289,7 +289,7 @@ pub(crate) fn replay(records: &[(u64, Record)]) -> AcceptorState {
 
 /// Reads the group that starts at value `next`, and returns it with its number of values. Returns
 /// `None` at the end of the log, and for an incomplete last group that was never acknowledged.
-fn read_group<V: AsRef<[u8]>>(
+pub(super) fn read_group<V: AsRef<[u8]>>(
     rest: &[(u64, V)],
     next: u64,
     fingerprint: u32,

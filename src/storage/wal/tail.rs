@@ -294,6 +294,15 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
     Ok(records)
 }
 
+/// Returns a fill from which [`read`] finds all records since the tail was last opened empty. It
+/// replaces the signpost of a damaged log.
+#[cfg(feature = "cli")]
+pub(super) fn oldest_fill(device: &dyn Device) -> Option<Fill> {
+    // Each run begins in the first area, so the first record in the file is of the newest run.
+    let run = u64::from_le_bytes(*device.read_tail().ok()?.get(8..)?.first_chunk()?);
+    Some(Fill { run, count: 0, long_from: Some(0) })
+}
+
 /// Parses the record at the start of `bytes`, which begin at file offset `at`. The field `end` of
 /// the result is the record's length.
 fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<TailRecord> {

@@ -1,13 +1,18 @@
 //! `indelible inspect --records`: prints the write-ahead log, in the notation of the replays.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use serde::Serialize;
 
-use super::describe;
+use super::{describe, service_of};
 use crate::apps::replay::show;
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::paths;
+use crate::node;
 use crate::paxos::{Ballot, Command, Record, Slot};
 use crate::services::table::ServiceSpec;
+use crate::storage::wal::dump::{Commit, Damage, LogDump};
 
 /// One line of the output: a record, or one slot of a record that holds commands.
 #[derive(Default, Serialize)]
@@ -22,38 +27,66 @@ struct Line {
     slot: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<String>,
-    /// The slot after those that the record marks as decided, trimmed or lost.
+    /// The slot after those that the record marks as decided or trimmed.
     #[serde(skip_serializing_if = "Option::is_none")]
     below: Option<u64>,
-    /// Whether the fsync of the commit follows this line.
+    /// Whether corrupted or missing commits precede this line.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    follows_gap: bool,
+    /// Whether this is the last line of its commit.
     ends_commit: bool,
     /// The line as it is printed without `--json`.
     text: String,
 }
 
-/// Prints these records, each of which has the position of its commit.
-pub(super) fn print(
+/// The line that stands for commits that cannot be read.
+const GAP: &str = "-- corrupted or missing commits";
+
+/// Prints the intact commits of a store's log, and then fails if the log is damaged.
+pub(super) fn run(store: &Path, json: bool) -> Result<(), Failure> {
+    let unreadable = |error| paths::unreadable_store(store, node::Error::Log(error));
+    let dump = LogDump::read(store).map_err(unreadable)?;
+    let service = service_of(store, &dump.identity, dump.service.as_deref())?;
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let printed = print(&mut out, &dump.commits, service, json);
+    printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
+    match dump.damage {
+        None => Ok(()),
+        Some(Damage::Fatal(error)) => Err(unreadable(error)),
+        Some(Damage::Repairable) => {
+            let line = format!(
+                "{}: the write-ahead log is corrupted, but only in slots that are already \
+                 decided. When the node starts, it fetches these slots from its peers",
+                store.display()
+            );
+            Err(Failure::new(Status::Disk, line))
+        }
+    }
+}
+
+fn print(
     out: &mut impl Write,
-    records: &[(u64, Record)],
+    commits: &[Commit],
     service: &ServiceSpec,
     json: bool,
 ) -> io::Result<()> {
-    for commit in records.chunk_by(|(one, _), (next, _)| one == next) {
-        let mut lines = Vec::from_iter(commit.iter().flat_map(|(_, it)| lines_of(it, service)));
-        // This record stands for corrupted commits, and was never written itself.
-        let is_gap = matches!(commit, [(_, Record::Lost { .. })]);
-        if let Some(last) = lines.last_mut() {
-            last.ends_commit = !is_gap;
-        }
-        for line in lines {
-            if json {
-                let object = serde_json::to_string(&Line { commit: commit[0].0, ..line })?;
-                writeln!(out, "{object}")?;
-            } else if line.ends_commit {
-                writeln!(out, "{}\n-- fsync", line.text)?;
-            } else {
-                writeln!(out, "{}", line.text)?;
+    for commit in commits {
+        let lines = Vec::from_iter(commit.records.iter().flat_map(|it| lines_of(it, service)));
+        if json {
+            let count = lines.len();
+            for (index, mut line) in lines.into_iter().enumerate() {
+                line.commit = commit.number;
+                line.follows_gap = commit.follows_gap && index == 0;
+                line.ends_commit = index + 1 == count;
+                writeln!(out, "{}", serde_json::to_string(&line)?)?;
             }
+        } else {
+            if commit.follows_gap {
+                writeln!(out, "{GAP}")?;
+            }
+            lines.iter().try_for_each(|line| writeln!(out, "{}", line.text))?;
+            // The log does not show whether the commit's fsync has completed.
+            writeln!(out, "-- commit")?;
         }
     }
     Ok(())
@@ -104,9 +137,7 @@ fn slot_line(kind: &str, ballot: Option<Ballot>, slot: Slot, command: String) ->
 fn record_line(record: &Record) -> Line {
     let text = show::record(record);
     let below = match record {
-        Record::Decided(below) | Record::Trimmed { below, .. } | Record::Lost { below, .. } => {
-            Some(below.0)
-        }
+        Record::Decided(below) | Record::Trimmed { below, .. } => Some(below.0),
         _ => None,
     };
     Line {
@@ -138,34 +169,39 @@ mod tests {
             (1, Record::Accepted(run)),
             (3, Record::Decided(Slot(6))),
             (3, Record::Learned { first: Slot(6), commands: vec![said("c")] }),
-            (4, Record::Lost { below: Slot(9), promised: None, accepted_in: None, pledges: 0 }),
             (7, Record::Imported { promised: Some(ballot), chain: None, accepted: vec![vote] }),
             (8, AcceptorState::replay([Record::Decided(Slot(6))]).trim(Slot(5)).remove(0)),
         ];
         let mut out = Vec::new();
-        print(&mut out, &records, table::DEFAULT, json).expect("a vector takes all");
+        let commits = records.chunk_by(|(one, _), (next, _)| one == next).map(|commit| Commit {
+            number: commit[0].0,
+            follows_gap: commit[0].0 == 7,
+            records: commit.iter().map(|(_, record)| record.clone()).collect(),
+        });
+        print(&mut out, &Vec::from_iter(commits), table::DEFAULT, json)
+            .expect("a vector takes all");
         String::from_utf8(out).expect("text")
     }
 
-    /// Fails if a vote has the wrong slot, if a message can break its line, or if an fsync is shown
-    /// within a commit or after a gap.
+    /// Fails if a vote has the wrong slot, if a message can break its line, or if the end of a
+    /// commit or a gap is shown in the wrong place.
     #[test]
-    fn each_slot_has_a_line_and_each_commit_an_fsync() {
+    fn each_slot_has_a_line_and_each_commit_an_end() {
         let expected = [
             "Promised 1.2",
-            "-- fsync",
+            "-- commit",
             r"Accepted 1.2 slot 4 [ann: a\u{a}b]",
             "Accepted 1.2 slot 5 [no-op]",
-            "-- fsync",
+            "-- commit",
             "Decided 6",
             "Learned slot 6 [ann: c]",
-            "-- fsync",
-            "Lost below 9",
+            "-- commit",
+            GAP,
             "Imported promised 1.2 chain - []",
             "Imported 1.2 slot 9 [ann: d]",
-            "-- fsync",
+            "-- commit",
             "Trimmed 5",
-            "-- fsync",
+            "-- commit",
         ];
         assert_eq!(Vec::from_iter(printed(false).lines()), expected);
     }
@@ -182,6 +218,7 @@ mod tests {
             ),
             r#"{"commit":3,"record":"decided","below":6,"ends_commit":false,"text":"Decided 6"}"#,
         ];
-        assert_eq!((&lines[2..4], lines.len()), (&expected[..], 9));
+        assert_eq!((&lines[2..4], lines.len()), (&expected[..], 8));
+        assert!(lines[5].contains(r#""follows_gap":true"#), "{json}");
     }
 }
