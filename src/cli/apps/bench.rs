@@ -1,12 +1,12 @@
 //! `indelible bench`: measures the throughput and latency of a cluster.
 
-use std::mem;
+mod progress;
+
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use serde_json::json;
-use tokio::time::{interval, sleep};
 
 use super::load;
 use crate::cli::admin::retention;
@@ -25,12 +25,14 @@ use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, LocalCluster};
+use progress::{Progress, timestamp};
 
 /// Measure the throughput and latency of a cluster.
 ///
 /// By default, each client sends its next message after it receives a response.
 /// `bench` prints the rate of acknowledged messages and their latency percentiles. With --locks,
-/// each client repeatedly acquires and releases its own lock, and `bench` counts these pairs.
+/// each client repeatedly acquires and releases its own lock, and `bench` counts these pairs. The
+/// lock names begin with `bench-` and are unique to the run.
 ///
 /// At the end, `bench` waits up to 3 seconds for the remaining responses. It reports the requests
 /// that are still unanswered, includes their waiting time in the latency, and fails if the cluster
@@ -45,7 +47,7 @@ Examples:
   indelible bench -f room.toml --clients 64 --seconds 10
   indelible bench --local 3 --clients 1 --depth 256
   indelible bench --local 5 --commit sled --json
-  indelible bench -f room.toml --rate 1000 --seconds 60 --progress")]
+  indelible bench -f room.toml --rate 1000 --seconds 10 --progress --interval 10ms")]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -61,8 +63,8 @@ pub(crate) struct BenchArgs {
     /// Number of clients
     #[arg(long, env = "INDELIBLE_CLIENTS", default_value_t = 16)]
     clients: usize,
-    /// Number of messages that each client has in flight, up to 256 [default: 1, or 256 with
-    /// --rate]
+    /// Number of messages that each client has in flight, up to 256 [default: 1; with --rate, as
+    /// many as fit into 32 MiB for all clients together]
     #[arg(long, env = "INDELIBLE_DEPTH", value_name = "N")]
     depth: Option<usize>,
     /// Send this many requests per second in total, and measure the latency of each request from
@@ -79,10 +81,15 @@ pub(crate) struct BenchArgs {
     /// Measure the lock service instead of the chat room
     #[arg(long, env = "INDELIBLE_LOCKS")]
     locks: bool,
-    /// Also print the rate and latency of each second, as soon as it has passed
+    /// Also print the rate and latency of each interval, as soon as it has passed
     #[arg(long, env = "INDELIBLE_PROGRESS")]
     progress: bool,
-    /// Print the result as one JSON object. With --progress, an object for each second precedes it
+    /// Length of each interval of --progress, at least 1ms
+    #[arg(long, env = "INDELIBLE_INTERVAL", default_value = "1s", value_name = "DUR")]
+    #[arg(requires = "progress")]
+    interval: humantime::Duration,
+    /// Print the result as one JSON object. With --progress, an object for each interval precedes
+    /// it
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
     #[command(flatten)]
@@ -97,14 +104,29 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The session lease of each client in a `--locks` run.
 const LEASE: Duration = Duration::from_secs(30);
 
+/// The total size of the messages in flight at a fixed rate, unless `--depth` is given.
+const IN_FLIGHT_BYTES: usize = 32 << 20;
+
+/// The shortest interval of `--progress`, which is the resolution of the timer.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+
 impl BenchArgs {
     fn service(&self) -> Service {
         if self.locks { Service::Lock } else { Service::Chat }
     }
 
+    fn work(&self) -> Work {
+        if self.locks { Work::Lock } else { Work::Chat(self.size) }
+    }
+
     fn depth(&self) -> usize {
-        // At a fixed rate, a slow reply should not delay the next message.
-        self.depth.unwrap_or(if self.rate.is_some() && !self.locks { IN_FLIGHT_MAX } else { 1 })
+        if self.rate.is_none() || self.locks {
+            return self.depth.unwrap_or(1);
+        }
+        // At a fixed rate, a slow reply should not delay the next message. Above the cluster's
+        // capacity, however, every client fills its depth, and keeps those messages in memory.
+        let affordable = IN_FLIGHT_BYTES / self.clients.saturating_mul(self.size).max(1);
+        self.depth.unwrap_or(affordable.clamp(1, IN_FLIGHT_MAX))
     }
 
     fn commit_mode(&self) -> CommitMode {
@@ -116,6 +138,10 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
     if args.clients == 0 || args.seconds == 0 {
         return Err(Failure::new(Status::Usage, "--clients and --seconds must be at least 1"));
     }
+    if *args.interval < INTERVAL_MIN {
+        let line = format!("--interval {}: must be at least 1ms", args.interval);
+        return Err(Failure::new(Status::Usage, line));
+    }
     if !(1..=IN_FLIGHT_MAX).contains(&args.depth()) {
         let line = format!("--depth {}: must be between 1 and {IN_FLIGHT_MAX}", args.depth());
         return Err(Failure::new(Status::Usage, line));
@@ -125,6 +151,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
                     before releasing it";
         return Err(Failure::new(Status::Usage, line));
     }
+    Load::check(args.clients, args.work())?;
     crate::cli::runtime()?.wait_for(async {
         match args.local {
             Some(nodes) => measure_here(nodes, args).await,
@@ -195,18 +222,18 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<(), Failure> {
     let amount = Amount::Time { warm_up, measure };
     // Only admins may send under a name other than the name in their certificate.
     let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());
-    let work = if args.locks { Work::Lock } else { Work::Chat(args.size) };
     // A lease lets the lock service expire these clients' sessions after the run.
     let ttl = if args.locks { LEASE } else { Duration::ZERO };
     let options = Options { ttl, loss: args.lossy.loss(), ..Options::default() };
     let open = || Client::open_with(cluster, client::new_id(), options);
-    let load =
-        Load::new(args.clients, name, work, amount).with_depth(args.depth()).with_rate(args.rate);
+    let load = Load::new(args.clients, name, args.work(), amount)
+        .with_depth(args.depth())
+        .with_rate(args.rate);
     let tally = if args.progress {
-        let second = Arc::new(CurrentSecond(Mutex::new(Tally::new())));
-        let counted = Arc::clone(&second);
+        let progress = Arc::new(Progress::start(warm_up, measure, *args.interval));
+        let counted = Arc::clone(&progress);
         let running = async { Ok(load.run(open, move |it| counted.acknowledge(it)).await?) };
-        tokio::try_join!(running, print_progress(args, warm_up, &second))?.0
+        tokio::try_join!(running, progress.print(args.json))?.0
     } else {
         load.run(open, |_| ()).await?
     };
@@ -221,48 +248,6 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The replies since the last line of `--progress`.
-struct CurrentSecond(Mutex<Tally>);
-
-impl CurrentSecond {
-    fn acknowledge(&self, latency: Duration) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).acknowledge(latency);
-    }
-
-    fn take(&self) -> Tally {
-        mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), Tally::new())
-    }
-}
-
-/// Prints a line for each measured second, including those without a reply.
-async fn print_progress(
-    args: &BenchArgs,
-    warm_up: Duration,
-    current: &CurrentSecond,
-) -> Result<(), Failure> {
-    sleep(warm_up).await;
-    let mut ticks = interval(Duration::from_secs(1));
-    // The first tick is due at once, and ends the warm-up.
-    ticks.tick().await;
-    current.take();
-    for second in 1..=args.seconds {
-        ticks.tick().await;
-        let tally = current.take();
-        let rate = tally.acknowledged;
-        write_line(&if args.json {
-            let mut object = json!({ "second": second, "rate": rate });
-            // A latency of 0 would make an outage look fast in a plot.
-            for (name, us) in tally.latencies_us() {
-                object[format!("{name}_us")] = json!((rate > 0).then_some(us));
-            }
-            object.to_string()
-        } else {
-            format!("second {second}: {rate}/s; {}", load::latency(&tally))
-        })?;
-    }
-    Ok(())
-}
-
 fn to_json(args: &BenchArgs, tally: &Tally) -> String {
     let count = tally.acknowledged;
     // The nodes of another cluster do not report their commit modes, which may differ.
@@ -271,6 +256,7 @@ fn to_json(args: &BenchArgs, tally: &Tally) -> String {
         "clients": args.clients, "seconds": args.seconds, "target_rate": args.rate,
         "nodes": args.local, "commit": args.local.map(|_| commit),
         "rate": count as f64 / args.seconds as f64,
+        "timestamp": timestamp(SystemTime::now()),
         "unanswered": tally.unanswered,
         "unanswered_wait_us": tally.unanswered_wait.as_micros() as u64,
     });

@@ -12,6 +12,9 @@ impl From<Error> for Failure {
         match error {
             Error::Request(client, error) => unanswered::by_error(&client, &error),
             Error::Refused(why) => unanswered::by_room(&why),
+            Error::TooLong(_) | Error::TooManyClients(_) => Failure::new(Status::Usage, error),
+            Error::LockBusy(_) => Failure::new(Status::Busy, error),
+            Error::UnexpectedReply { .. } => Failure::new(Status::Failed, error),
             Error::Panicked(error) => Failure::new(Status::Internal, error),
         }
     }

@@ -29,6 +29,7 @@ use crate::client::{self, Client, Refused};
 use crate::services::all::Refusal;
 use crate::services::chat::Message;
 use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
+use crate::wire::frame::BODY_BYTES_MAX;
 
 /// The parameters of a load test.
 #[derive(Clone, Debug)]
@@ -112,6 +113,23 @@ pub enum Error {
     /// The chat room refuses the messages, for this reason.
     #[error("{0}")]
     Refused(String),
+    /// The message size exceeds the limit of any request.
+    #[error("a message of {0} bytes is too long: the limit is {BODY_BYTES_MAX} bytes")]
+    TooLong(usize),
+    /// The number of clients exceeds the limit.
+    #[error("cannot run {0} clients: the limit is {CLIENTS_MAX}")]
+    TooManyClients(usize),
+    /// A different session holds or reserves this lock of a client.
+    #[error("lock {0} is in use by a different client")]
+    LockBusy(String),
+    /// The lock service has neither granted nor released a client's lock.
+    #[error("unexpected response for lock {name}: {reply}")]
+    UnexpectedReply {
+        /// The name of the lock.
+        name: String,
+        /// A description of the reply.
+        reply: String,
+    },
     /// The task of a client panicked.
     #[error(transparent)]
     Panicked(#[from] JoinError),
@@ -120,6 +138,9 @@ pub enum Error {
 /// The time for which a timed load waits for replies after its end. Requests are always in flight
 /// at the end, and only this wait tells them from those that get no reply.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The maximum number of clients. Each needs a local port for its connection to the leader.
+const CLIENTS_MAX: usize = u16::MAX as usize;
 
 /// The quantiles that are reported, with their names.
 const QUANTILES: [(&str, f64); 5] =
@@ -130,6 +151,16 @@ impl Load {
     #[must_use]
     pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
         Load { clients, depth: 1, rate: None, name: name.into(), work, amount }
+    }
+
+    /// Rejects a load that could exhaust the memory before it fails for a different reason.
+    pub(crate) fn check(clients: usize, work: Work) -> Result<(), Error> {
+        match work {
+            // The client library checks this too, but only after the message has been allocated.
+            Work::Chat(size) if size > BODY_BYTES_MAX => Err(Error::TooLong(size)),
+            _ if clients > CLIENTS_MAX => Err(Error::TooManyClients(clients)),
+            _ => Ok(()),
+        }
     }
 
     /// Lets each client have this number of chat messages in flight.
@@ -147,21 +178,24 @@ impl Load {
     ///
     /// # Errors
     ///
-    /// If a message cannot be sent, or a client panicked. A timeout is not an error: the result
-    /// then has fewer acknowledgements than messages.
+    /// If a request cannot be sent or is rejected, or a client panicked. A timeout is not an error:
+    /// the result then has fewer acknowledgements than messages.
     pub async fn run(
         self,
         open: impl Fn() -> Client,
         on_reply: impl Fn(Duration) + Clone + Send + 'static,
     ) -> Result<Tally, Error> {
+        Load::check(self.clients, self.work)?;
+        // The locks must differ from those of applications, and of any other load.
+        let run_id = fastrand::u64(..);
         let started = Arc::new(AtomicU64::new(0));
         let begun = Instant::now();
         let mut loops = JoinSet::new();
         for index in 0..self.clients {
             let (load, started) = (self.clone(), Arc::clone(&started));
-            loops.spawn(
-                ClientLoop { client: open(), index, load, started, begun }.run(on_reply.clone()),
-            );
+            let lock_name = format!("bench-{run_id:016x}-{index}");
+            let client = ClientLoop { client: open(), index, lock_name, load, started, begun };
+            loops.spawn(client.run(on_reply.clone()));
         }
         let (mut all, mut clients) = (Tally::new(), Vec::new());
         while let Some(ended) = loops.join_next().await {
@@ -178,8 +212,8 @@ impl Load {
 /// The request loop of one client.
 struct ClientLoop {
     client: Client,
-    /// The index of the client, which is also the name of its lock.
     index: usize,
+    lock_name: String,
     load: Load,
     /// Number of messages that all clients together have started to send.
     started: Arc<AtomicU64>,
@@ -197,7 +231,6 @@ struct Planned {
 /// The way in which a request ends.
 enum Outcome {
     Acknowledged,
-    UnexpectedReply,
     TimedOut,
 }
 
@@ -226,7 +259,7 @@ impl ClientLoop {
                     tally.refusal = self.client.refusal();
                     tally.record_unanswered(request);
                 }
-                (Outcome::TimedOut | Outcome::UnexpectedReply, _) => {
+                (Outcome::TimedOut, Amount::Messages { .. }) => {
                     tally.refusal = self.client.refusal();
                     break;
                 }
@@ -272,30 +305,46 @@ impl ClientLoop {
 
     /// Sends one request and waits for the answer.
     async fn ask(&self, number: u64, sequence: u64) -> Result<Outcome, Error> {
-        let failed = |error| Error::Request(self.client.clone(), error);
         let Work::Chat(size) = self.load.work else {
-            let is_done = self.lock_and_unlock().await.map_err(failed)?;
-            return Ok(if is_done { Outcome::Acknowledged } else { Outcome::UnexpectedReply });
+            return self.lock_and_unlock().await.map(|()| Outcome::Acknowledged);
         };
-        let ticket =
-            self.client.submit(self.message(number, sequence, size)).await.map_err(failed)?;
-        let reply = ticket.reply().await.map_err(failed)?;
-        let refusal = reply.body.as_deref().and_then(Refusal::of_reply);
+        let reply = self.call(self.message(number, sequence, size)).await?;
+        let refusal = Refusal::of_reply(&reply);
         refusal.map_or(Ok(Outcome::Acknowledged), |why| Err(Error::Refused(why.to_string())))
     }
 
-    async fn lock_and_unlock(&self) -> Result<bool, client::Error> {
-        let (name, label) = (Bytes::from(self.index.to_string()), self.load.name.clone());
+    async fn lock_and_unlock(&self) -> Result<(), Error> {
+        let (name, label) = (Bytes::from(self.lock_name.clone()), self.load.name.clone());
         let lock = Ask::Lock { names: vec![name.clone()], label, mode: Mode::Now };
-        let Some(Said::Granted { tokens }) = self.call(&lock).await? else { return Ok(false) };
+        let reply = self.call(lock.encode()).await?;
+        let Some(Said::Granted { tokens }) = Said::decode(&reply) else {
+            return Err(self.lock_error(&reply));
+        };
         let token = tokens.first().map(|(_, token)| *token);
-        let unlock = Ask::Unlock { name, token, session: None };
-        Ok(self.call(&unlock).await? == Some(Said::Unlocked))
+        let reply = self.call(Ask::Unlock { name, token, session: None }.encode()).await?;
+        match Said::decode(&reply) {
+            Some(Said::Unlocked) => Ok(()),
+            _ => Err(self.lock_error(&reply)),
+        }
     }
 
-    async fn call(&self, ask: &Ask) -> Result<Option<Said>, client::Error> {
-        let reply = self.client.submit(ask.encode()).await?.reply().await?;
-        Ok(reply.body.and_then(|body| Said::decode(&body)))
+    fn lock_error(&self, reply: &[u8]) -> Error {
+        let name = self.lock_name.clone();
+        let reply = match (Said::decode(reply), Refusal::of_reply(reply)) {
+            (Some(Said::Busy { .. }), _) => return Error::LockBusy(name),
+            (Some(Said::NotOwner { .. }), _) => "the lock was revoked or has expired".to_owned(),
+            (Some(other), _) => format!("{other:?}"),
+            (None, Some(why)) => why.to_string(),
+            (None, None) => "it cannot be decoded".to_owned(),
+        };
+        Error::UnexpectedReply { name, reply }
+    }
+
+    /// Sends a command, and returns the body of its reply.
+    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        let failed = |error| Error::Request(self.client.clone(), error);
+        let ticket = self.client.submit(command).await.map_err(failed)?;
+        Ok(ticket.reply().await.map_err(failed)?.body.unwrap_or_default())
     }
 
     /// Builds a message of `size` bytes. The text begins with `number`, which reveals duplicates in

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::{Duration, SystemTime};
 
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
@@ -16,6 +17,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("cli::bench::a_client_has_many_requests_in_flight", depth),
         test("cli::bench::a_local_cluster_uses_the_commit_mode", commit_mode),
         test("cli::bench::a_fixed_rate_sends_each_due_request_once", fixed_rate),
+        test("cli::bench::progress_has_a_timestamped_line_for_each_interval", intervals),
+        test("cli::bench::locks_are_unique_and_a_conflict_is_an_error", locks),
+        test("cli::bench::a_huge_load_is_rejected_or_bounded", huge_load),
         test("cli::bench::a_lasting_outage_fails_a_closed_loop", || outage("", 2..=2)),
         // Of the 1,100 requests, more than the two in flight are due during the outage.
         test("cli::bench::a_lasting_outage_counts_all_due_requests", || {
@@ -35,6 +39,8 @@ async fn depth() -> Result<(), Failed> {
         ("--depth=0", "must be between 1 and 256"),
         ("--depth=257", "must be between 1 and 256"),
         ("--rate=0", "0 is not in 1..=1000000"),
+        ("--progress --interval=0s", "must be at least 1ms"),
+        ("--interval=10ms", "--progress"),
         ("--depth=2 --locks", "--depth must be 1 with --locks"),
     ] {
         cluster.command(&format!("bench {flags}")).run()?.fails(exit::USAGE, why)?;
@@ -69,6 +75,71 @@ async fn fixed_rate() -> Result<(), Failed> {
     let out = bench.run()?.prints(0, "\nsecond 2: ")?.out;
     assert!(out.lines().count() == 3 && !out.contains("unanswered"), "{out}");
     assert_eq!(cluster.send("end\n")?.matches(" seq ").count(), 22);
+    Ok(())
+}
+
+/// Fails if `--interval` is ignored, if `rate` is a count instead of a rate, if the shorter last
+/// interval is missing or has the wrong length, or if a line has no clock time.
+async fn intervals() -> Result<(), Failed> {
+    let cluster = TestCluster::chat_alone(1, &[]).await?;
+    let before = SystemTime::now();
+    let mut bench = cluster.command("bench --seconds=2 --progress --interval=600ms --json");
+    let out = bench.run()?.success()?;
+    let objects = out.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+    let (_result, intervals) = objects.split_last().ok_or("no output")?;
+    let seconds = Vec::from_iter(intervals.iter().map(|it| it["second"].to_string()));
+    assert_eq!(seconds, ["0.6", "1.2", "1.8", "2"]);
+
+    let rates = intervals.iter().filter_map(|it| it["rate"].as_f64());
+    let replies = Vec::from_iter(rates.zip([0.6, 0.6, 0.6, 0.2]).map(|(rate, time)| rate * time));
+    assert!(replies.iter().all(|count| (count - count.round()).abs() < 1e-6), "{out}");
+    assert!(replies.iter().any(|count| *count > 0.0), "{out}");
+
+    let time = |it: &Value| humantime::parse_rfc3339(it["timestamp"].as_str().unwrap_or_default());
+    let times = objects.iter().map(time).collect::<Result<Vec<_>, _>>()?;
+    assert!(times.iter().all(|time| (before..=SystemTime::now()).contains(time)), "{out}");
+    assert_eq!(times[3].duration_since(times[0])?, Duration::from_millis(1400));
+    Ok(())
+}
+
+/// Fails if `bench` uses the lock names of an application or of a concurrent run, or if it silently
+/// drops a client whose lock is taken.
+async fn locks() -> Result<(), Failed> {
+    let cluster = TestCluster::running(1, &[]).await?;
+    cluster.command("lock 0 --ttl=5m").run()?.success()?;
+    let mut endless = cluster.command("bench --locks --clients=2 --seconds=600");
+    let mut endless = endless.stderr(File::create(cluster.path("error"))?).start()?;
+    let name = until("the benchmark holds a lock", async || {
+        let held = cluster.command("lock ls").run()?.success()?;
+        Ok(held.split_whitespace().find(|word| word.starts_with("bench-")).map(str::to_owned))
+    })
+    .await?;
+    let mut other = cluster.command("bench --locks --clients=2 --seconds=1");
+    other.run()?.prints(0, "locked and unlocked")?;
+    assert!(endless.is_alive());
+
+    cluster.command(&format!("lock {name} --ttl=5m")).run()?.success()?;
+    assert_eq!(endless.ended().await?.code(), Some(exit::BUSY));
+    let error = fs::read_to_string(cluster.path("error"))?;
+    assert!(error.contains(&format!("lock {name} is in use")), "{error}");
+    Ok(())
+}
+
+/// Fails if a mistyped number is allocated before it is checked, if `--rate` queues 256 large
+/// messages for each client, or if that limit also applies to small messages or to `--depth`.
+async fn huge_load() -> Result<(), Failed> {
+    let cluster = TestCluster::chat_alone(1, &[]).await?;
+    for command in ["bench", "bench --local=1", "chat --batch=1"] {
+        for (flag, why) in [("--size", "bytes is too long"), ("--clients", "the limit is 65535")] {
+            let mut huge = cluster.command(&format!("{command} {flag}=99999999999"));
+            huge.run()?.fails(exit::USAGE, why)?;
+        }
+    }
+    for (flags, depth) in [("--size=65536", 32), ("--size=65536 --depth=99", 99), ("", 256)] {
+        let mut bench =
+            cluster.command(&format!("bench --rate=20 --seconds=1 --json --yes {flags}"));
+        assert_eq!(bench.run()?.json()["depth"], depth, "{flags}");
+    }
     Ok(())
 }
 
