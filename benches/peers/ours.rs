@@ -135,21 +135,14 @@ impl Ours {
         let cluster = self.cluster.identity();
         let client = session_id(&cluster, new_id());
         let hello = Hello::new(&cluster, hello::Caller::Client { client });
-        let mut caller = Caller {
-            stream,
-            leader: NodeId(leader as u16),
-            client,
-            last: 0,
-            is_other_release: false,
-        };
+        let mut caller = Caller { stream, leader: NodeId(leader as u16), client, last: 0 };
         caller.send(frame::framed(&hello)).await?;
         match frame::open(&caller.frame().await?)? {
             Greeting::Welcome { .. } => (),
             refusal => return Err(format!("{refusal:?}").into()),
         }
         caller.send(frame::framed(&Introduction::own(None))).await?;
-        let introduction: Introduction = frame::open(&caller.frame().await?)?;
-        caller.is_other_release = introduction.program != env!("CARGO_PKG_VERSION");
+        let _: Introduction = frame::open(&caller.frame().await?)?;
         Ok(caller)
     }
 
@@ -165,7 +158,6 @@ pub(crate) struct Caller {
     leader: NodeId,
     client: ClientId,
     last: u64,
-    is_other_release: bool,
 }
 
 impl Caller {
@@ -195,7 +187,7 @@ impl Session for Caller {
     async fn write(&mut self, key: &str, value: Vec<u8>) -> Outcome<()> {
         self.last += 1;
         let (client, number) = (self.client, RequestNumber(self.last));
-        let body = kv::put(key, value.into(), self.is_other_release);
+        let body = kv::put(key, value.into());
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
         self.send(frame::framed(&ToNode::Request(request))).await?;
         loop {
@@ -215,7 +207,7 @@ impl Session for Caller {
 impl Reader for Caller {
     async fn read(&mut self, key: &str) -> Outcome<Bytes> {
         self.last += 1;
-        let body = kv::get(key, self.is_other_release).ok_or("no query")?;
+        let body = kv::get(key);
         let query = ToNode::Query { id: self.last, body };
         self.send(frame::framed(&query)).await?;
         loop {

@@ -6,18 +6,16 @@ use super::Condition;
 use super::client::{query_for, write_for};
 use crate::services::all::topics::{Action, Answer, Command, Data};
 
-/// Encodes a write. The previous release stores a value as a register.
-pub fn put(key: &str, bytes: Bytes, as_register: bool) -> Bytes {
-    let data = Data { is_json: false, bytes };
-    let action = if as_register { Action::Keep(data) } else { Action::Put(data) };
+/// Encodes a write.
+pub fn put(key: &str, bytes: Bytes) -> Bytes {
+    let action = Action::Put(Data { is_json: false, bytes });
     Command::from(write_for(key, action, Condition::Always)).encode()
 }
 
 /// Encodes the query for a value.
 #[must_use]
-pub fn get(key: &str, as_register: bool) -> Option<Bytes> {
-    let query = query_for(key);
-    Some(if as_register { query.fallback()? } else { query }.encode())
+pub fn get(key: &str) -> Bytes {
+    query_for(key).encode()
 }
 
 /// Returns the value in the answer to [`get`].
