@@ -81,11 +81,17 @@ async fn python_programs(
     resumed.fails(1, "Repair any state that depends on these events").map(drop)
 }
 
-async fn stores(version: &str) -> Result<(), Failed> {
-    let mut cluster = without_stores(version, "team")?;
+/// Returns a stopped cluster with the stores that this release wrote.
+pub(super) fn with_stores(version: &str) -> Result<TestCluster, Failed> {
+    let cluster = without_stores(version, "team")?;
     for node in NODES {
         fs::rename(cluster.path(&format!("team-{}", node.0)), cluster.store(node))?;
     }
+    Ok(cluster)
+}
+
+async fn stores(version: &str) -> Result<(), Failed> {
+    let mut cluster = with_stores(version)?;
     // Releases have a cluster id from 0.5.0 on.
     if let Some(id) = recorded(&cluster)?["id"][0].as_str() {
         cluster.up().await?;

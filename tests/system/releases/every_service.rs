@@ -39,9 +39,9 @@ struct Visit {
 impl Users {
     pub(super) async fn begin(cluster: &TestCluster, program: &str) -> Result<Users, Failed> {
         // Earlier versions of `all` keep no events.
-        until("version 3 is active", async || {
+        until("version 4 is active", async || {
             let status = command_on(program, cluster, "status").run_async().await?;
-            Ok(status.out.contains("service version 3 is active"))
+            Ok(status.out.contains("service version 4 is active"))
         })
         .await?;
         let gateway = ApiGateway::start_program(program, cluster, "", &[]).await?;

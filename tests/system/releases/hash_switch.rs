@@ -1,5 +1,5 @@
-//! A cluster of the previous release, with a history, a cut and a backup, is upgraded under load.
-//! Its history then has entries of both hash functions.
+//! A cluster cannot switch its hash function while a member is down. It builds up a history with a
+//! cut and a backup, and then switches under load. Its history has entries of both functions.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -9,7 +9,6 @@ use indelible::NodeId;
 use indelible::internals::tools::load::Storm;
 use libtest_mimic::{Failed, Trial};
 
-use super::way_back::start;
 use crate::support::need::Need;
 use crate::support::released::{self, command_on};
 use crate::support::{
@@ -24,35 +23,33 @@ const SIDES: [(&str, &str); 2] =
     [("INDELARC", "before the switch"), ("INDELXXH", "after the switch")];
 
 pub(super) fn tests() -> Vec<Trial> {
-    let name = "releases::hash_switch::an_upgraded_history_is_repaired_on_both_sides";
-    vec![test_if(name, &[Need::Released(released::newest())], upgrade_and_repair)]
+    let name = "releases::hash_switch::a_switched_history_is_repaired_on_both_sides";
+    vec![test_if(name, &[Need::Released(released::newest())], switch_and_repair)]
 }
 
 /// Fails if the cluster never switches, or if a restart, a transfer, a repair, a cut, a backup or
-/// the audit uses one function for the whole history. Also fails if the previous release does not
-/// explain why it cannot go on.
-async fn upgrade_and_repair() -> Result<(), Failed> {
+/// the audit uses one function for the whole history. Also fails if the previous release cannot
+/// continue with such a history.
+async fn switch_and_repair() -> Result<(), Failed> {
     let (old, new) = (released::newest().program, *PROGRAM);
-    let mut cluster = start(old).await?;
-    say_and_archive(&mut cluster, old, "to be cut").await?;
-    cut_history(&mut cluster, old).await?;
-    say_and_archive(&mut cluster, old, SIDES[0].1).await?;
-    command_on(old, &cluster, "backup --to=old.backup").run_async().await?.success()?;
+    let mut cluster = TestCluster::formatted(3)?;
+    cluster.set_flags(&history::PACE);
+    cluster.expect_faults();
+    cluster.restart(&NODES[..2]).await?;
+    say_and_archive(&mut cluster, new, "to be cut").await?;
+    cut_history(&mut cluster, new).await?;
+    say_and_archive(&mut cluster, new, SIDES[0].1).await?;
+    cluster.command("backup --to=old.backup").run_async().await?.success()?;
 
     let storm = Storm::start(cluster.cluster(), 4);
     storm.set_rate(100);
-    for node in NODES {
-        final_checks::more(&storm, 20, TIMEOUT).await?;
-        cluster.shut_down(node).await?;
-        cluster.set_program_of(node, Path::new(new));
-        cluster.restart(&[node]).await?;
-    }
+    final_checks::more(&storm, 20, TIMEOUT).await?;
+    cluster.up().await?;
     final_checks::more(&storm, 20, TIMEOUT).await?;
     let acknowledged = final_checks::settle(storm, &mut cluster, TIMEOUT).await?;
     say_and_archive(&mut cluster, new, SIDES[1].1).await?;
 
     // The scrubber of a restarted node finds the damage.
-    cluster.expect_faults();
     let [damaged, replaced, downgraded] = NODES;
     let store = cluster.store(damaged);
     cluster.shut_down(damaged).await?;
@@ -86,15 +83,11 @@ async fn upgrade_and_repair() -> Result<(), Failed> {
     // One of these stores has the switch from its log, and the other from a snapshot.
     for node in [downgraded, replaced] {
         cluster.set_program_of(node, Path::new(old));
-        cluster.start(node)?;
-        let (_, line) = cluster.wait_for_exit(node).await?;
-        assert!(line.contains("use a newer release"), "{line}");
-        cluster.set_program_of(node, Path::new(new));
     }
     cluster.up().await?;
-    refuses_previous_release(&mut cluster, old).await?;
-    cut_history(&mut cluster, new).await?;
-    say_and_archive(&mut cluster, new, "the end").await?;
+    command(old, "backup --check").arg(cluster.path("new.backup")).run()?.success()?;
+    cut_history(&mut cluster, old).await?;
+    say_and_archive(&mut cluster, old, "the end").await?;
     cluster.ready(TIMEOUT).await?;
     final_checks::verify(&cluster.cluster_file())?;
     final_checks::kill_and_audit(&mut cluster)
@@ -114,7 +107,8 @@ async fn say_and_archive(
     until("the logs are trimmed", async || {
         say(cluster, "more\n".repeat(25))?;
         let statuses = cluster.statuses().await;
-        Ok(statuses.iter().all(|it| it.as_ref().is_some_and(|it| it.trimmed >= end)))
+        Ok(statuses.iter().flatten().filter(|it| it.trimmed >= end).count()
+            == cluster.alive().len())
     })
     .await
 }
@@ -152,24 +146,4 @@ async fn restore(backup: &Path) -> Result<(), Failed> {
     let chat = cluster.send("restored\n")?;
     assert!(chat.contains(SIDES[0].1) && chat.contains("restored"), "{chat}");
     final_checks::kill_and_audit(&mut cluster)
-}
-
-/// Checks the errors that the previous release prints for a backup, and as a new node.
-async fn refuses_previous_release(cluster: &mut TestCluster, old: &str) -> Result<(), Failed> {
-    let refused = command_on(old, cluster, "backup --to=refused.backup").run_async().await?;
-    assert!(refused.err.contains("use the same release as the node"), "{refused:?}");
-    let mut check = command(old, "backup --check");
-    let refused = check.arg(cluster.path("new.backup")).run()?;
-    assert!(refused.err.contains("use a newer release"), "{refused:?}");
-
-    let node = NODES[2];
-    cluster.shut_down(node).await?;
-    cluster.wipe(node)?;
-    cluster.set_program_of(node, Path::new(old));
-    cluster.replace(node)?;
-    cluster.wait_for_log(node, "upgrade that node to release 0.11.0").await?;
-    cluster.kill(node);
-    cluster.set_program_of(node, Path::new(*PROGRAM));
-    cluster.start(node)?;
-    cluster.wait_for_vote(node).await
 }

@@ -4,7 +4,8 @@
 //! Each release leads once while it is in the minority, and catches up once through a snapshot from
 //! the other release. Before the last member is upgraded, one node returns to the released program
 //! after a clean stop, and another after a SIGKILL. Upgraded nodes have certificates, and encrypt
-//! what the others understand. Each program also adds a node, removes it, and takes a backup.
+//! what the others understand. Each program also adds a node, removes it, and takes a backup. After
+//! the last member is upgraded, all nodes return to the released program.
 //!
 //! At the end, all replicas must have executed the same log, and the audit must find every
 //! acknowledged message on the disks.
@@ -71,6 +72,9 @@ async fn upgrade(release: &Release) -> Result<(), Failed> {
     it.replace(second, false).await?;
     it.replace(second, true).await?;
     it.replace(last, true).await?;
+    it.restart_through_a_snapshot(first, false).await?;
+    it.replace(second, false).await?;
+    it.replace(last, false).await?;
 
     let Upgrade { mut cluster, storm, .. } = it;
     let acknowledged = final_checks::settle(storm, &mut cluster, TIMEOUT).await?;

@@ -1,8 +1,8 @@
-//! A cluster of `all` under TLS is upgraded in part, returns to the previous release, and is then
-//! upgraded in full. Clients and gateways of both releases use every service at each stage.
+//! A cluster of `all` under TLS is upgraded in part, returns to the previous release, is upgraded in
+//! full, and returns again. Clients and gateways of both releases use every service at each stage.
 //!
-//! Until the last member is upgraded, the previous release must read all that this program has
-//! written: in snapshots, in the log, and in a state transfer.
+//! The previous release must read all that this program has written: in snapshots, in the log, and
+//! in a state transfer.
 
 use std::path::Path;
 
@@ -21,13 +21,13 @@ const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 const POLICY: &str = "--max-age 90d --max-bytes 10GB";
 
 pub(super) fn tests() -> Vec<Trial> {
-    let name = "releases::way_back::nodes_can_return_until_the_last_member_is_upgraded";
+    let name = "releases::way_back::nodes_can_return_to_the_previous_release";
     vec![test_if(name, &[Need::Released(released::newest())], there_and_back)]
 }
 
 /// Fails if this program activates a new version of a service, proposes a new command, or writes a
-/// new format while a member still runs the previous release. Also fails if the complete upgrade
-/// loses anything, or locks out the clients of that release.
+/// new format, even after the last member is upgraded. Also fails if the complete upgrade loses
+/// anything, or locks out the clients of the previous release.
 async fn there_and_back() -> Result<(), Failed> {
     let (old, new) = (released::newest().program, *PROGRAM);
     let mut cluster = start(old).await?;
@@ -67,6 +67,13 @@ async fn there_and_back() -> Result<(), Failed> {
         start_with(&mut cluster, node, new).await?;
     }
     users.visit(&cluster, old).await?;
+    trim_logs(&mut cluster).await?;
+    users.visit(&cluster, new).await?;
+
+    for node in NODES {
+        cluster.shut_down(node).await?;
+        start_with(&mut cluster, node, old).await?;
+    }
     users.finish(&cluster, new).await?;
     assert_eq!(cluster.wait_for_id().await?, id);
     cluster.command("retention").run_async().await?.prints(0, POLICY)?;
@@ -78,7 +85,7 @@ async fn there_and_back() -> Result<(), Failed> {
 }
 
 /// Starts a cluster of a released program, on stores that it has formatted.
-pub(super) async fn start(program: &str) -> Result<TestCluster, Failed> {
+async fn start(program: &str) -> Result<TestCluster, Failed> {
     let options = Options { program: program.into(), ..options(3) };
     let mut cluster = TestCluster::new(options, |cluster| cluster)?;
     for node in NODES {

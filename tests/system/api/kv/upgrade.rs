@@ -1,4 +1,7 @@
 //! A rolling upgrade from the previous release, with keys, registers and event topics.
+//!
+//! The cluster starts from the stores of release 0.10.0, and one member is down. It therefore stays
+//! at service version 3 until that member returns.
 
 use std::path::Path;
 
@@ -8,7 +11,8 @@ use serde_json::Value;
 
 use super::kv;
 use crate::api::http_client::{ApiGateway, Http};
-use crate::support::need::Need::Released;
+use crate::api::released::with_stores;
+use crate::support::need::Need::{Program, Released};
 use crate::support::released::{self, command_on};
 use crate::support::{PROGRAM, Run, TestCluster, test_if, until};
 
@@ -16,7 +20,7 @@ const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 pub(super) fn tests() -> Vec<Trial> {
     let name = "api::kv::values_and_events_survive_a_rolling_upgrade";
-    vec![test_if(name, &[Released(released::newest())], rolling_upgrade)]
+    vec![test_if(name, &[Program("xz"), Released(released::newest())], rolling_upgrade)]
 }
 
 /// The commands and a gateway of one release.
@@ -30,12 +34,13 @@ struct Clients {
 /// upgrade, a later put or a backup loses a value or an event that was written before version 4.
 async fn rolling_upgrade() -> Result<(), Failed> {
     let previous = released::newest().program;
-    let mut cluster = TestCluster::formatted(3)?;
+    let mut cluster = with_stores("0.10.0")?;
+    cluster.expect_faults();
     for node in NODES {
         cluster.set_program_of(node, Path::new(previous));
         cluster.set_flags_of(node, &["--snapshot-every=5"]);
     }
-    cluster.up().await?;
+    cluster.restart(&NODES[..2]).await?;
     wait_for_version(&cluster, 3).await?;
     let old = Clients::start(&cluster, previous).await?;
     let new = Clients::start(&cluster, *PROGRAM).await?;
@@ -46,8 +51,9 @@ async fn rolling_upgrade() -> Result<(), Failed> {
         new.write(&cluster, &mut written).await?;
         if node == NODES[2] {
             command_on(previous, &cluster, "backup --to=previous.backup").run()?.success()?;
+        } else {
+            cluster.shut_down(node).await?;
         }
-        cluster.shut_down(node).await?;
         cluster.set_program_of(node, Path::new(*PROGRAM));
         cluster.restart(&[node]).await?;
     }
@@ -55,14 +61,16 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     let before_version_4 = written.clone();
     old.write(&cluster, &mut written).await?;
 
-    // Of the two values that version 4 writes to this key, only the replaced one is gone.
-    kv(&cluster, "put command replaced").run()?.success()?;
-    kv(&cluster, "put command current").run()?.success()?;
+    // Of the values of this key, only those that version 4 has written and replaced are gone.
+    written.pop();
+    kv(&cluster, "put up.command replaced").run()?.success()?;
+    kv(&cluster, "put up.command current").run()?.success()?;
     written.push("current".to_owned());
     for clients in [&old, &new] {
         assert_eq!(history(&clients.http).await?, written);
     }
-    assert_eq!(kv(&cluster, "list").run()?.success()?, "command\nposition\nregister\nroute\n");
+    let keys = kv(&cluster, "list up.").run()?.success()?;
+    assert_eq!(keys, "up.command\nup.position\nup.register\nup.route\n");
     cluster.command("backup --to=erased.backup --erase-hidden").run()?.success()?;
     cluster.command("verify").run_async().await?.success()?;
 
@@ -84,10 +92,10 @@ impl Clients {
             command_on(self.program, cluster, &line).run_async().await?.success()
         };
         for request in [
-            "PUT /v1/kv/route",
-            "POST /v1/topics/register/events?keep=true",
-            "POST /v1/topics/position/events?keep=true",
-            "POST /v1/topics/orders/events",
+            "PUT /v1/kv/up.route",
+            "POST /v1/topics/up.register/events?keep=true",
+            "POST /v1/topics/up.position/events?keep=true",
+            "POST /v1/topics/up.orders/events",
         ] {
             let value = format!("value-{}", written.len());
             let response = self.http.key(&value).send(request, &value).await?;
@@ -95,11 +103,11 @@ impl Clients {
             written.push(value);
         }
         let value = format!("value-{}", written.len());
-        run(&format!("put command {value}")).await?;
-        run("put deleted 1").await?;
-        run("del deleted").await?;
-        assert_eq!(run("get --prefix command").await?, format!("command {value}\n"));
-        assert_eq!(self.http.call("GET /v1/kv/command").await?.expect(200)?, value);
+        run(&format!("put up.command {value}")).await?;
+        run("put up.deleted 1").await?;
+        run("del up.deleted").await?;
+        assert_eq!(run("get --prefix up.command").await?, format!("up.command {value}\n"));
+        assert_eq!(self.http.call("GET /v1/kv/up.command").await?.expect(200)?, value);
         written.push(value);
         assert_eq!(history(&self.http).await?, *written);
         Ok(())
@@ -114,7 +122,7 @@ async fn wait_for_version(cluster: &TestCluster, version: u32) -> Result<(), Fai
 
 /// Returns the data of all events that a reader without a position gets.
 async fn history(http: &Http) -> Result<Vec<String>, Failed> {
-    let events = http.read_all("/v1/topics/*/events", None, 1000).await?;
+    let events = http.read_all("/v1/topics/up.*/events", None, 1000).await?;
     let data = |event: &Value| event["data"].as_str().map(str::to_owned).ok_or("no text".into());
     events.iter().map(data).collect()
 }
@@ -122,7 +130,7 @@ async fn history(http: &Http) -> Result<Vec<String>, Failed> {
 async fn restored_history(backup: &Path) -> Result<Vec<String>, Failed> {
     let mut cluster = TestCluster::formatted(1)?;
     cluster.wipe(NODES[0])?;
-    let restore = "restore --id=0 --ballast=0 --first-slot=5000";
+    let restore = "restore --id=0 --ballast=0 --first-slot=1000000";
     cluster.on_store(NODES[0], restore).arg(backup).run()?.success()?;
     cluster.up().await?;
     wait_for_version(&cluster, 4).await?;

@@ -143,8 +143,8 @@ async fn library() -> Result<(), Failed> {
     }
 }
 
-/// Follows the changelog. Fails if a node without the step starts or touches its store, or if the
-/// step does not keep a mixed cluster writable.
+/// Fails if a node without the variable starts or touches its store, or if the variable does not
+/// keep a mixed cluster writable.
 async fn upgrade() -> Result<(), Failed> {
     let data = data()?;
     let directory = data.path();
@@ -153,9 +153,10 @@ async fn upgrade() -> Result<(), Failed> {
     let mut nodes: Vec<Child> = Vec::new();
     for id in 0..3 {
         let mut node = program_in(released::newest().program, directory, &line(id));
+        node.env("INDELIBLE_TLS", "off");
         nodes.push(node.arg("--init").stderr(Stdio::null()).start_tied()?);
     }
-    eventually(directory, "kv put -f room.toml before 0.10").await?;
+    eventually(directory, "kv put -f room.toml before old").await?;
     for id in 0..3 {
         nodes.remove(0).stop(Signal::TERM).await?;
         let store = directory.join(format!("node-{id}"));
@@ -165,9 +166,9 @@ async fn upgrade() -> Result<(), Failed> {
 
         let mut node = indelible_in(directory, &line(id));
         nodes.push(node.env("INDELIBLE_TLS", "off").stderr(Stdio::null()).start_tied()?);
-        eventually(directory, &format!("kv put -f room.toml after-{id} 0.11")).await?;
+        eventually(directory, &format!("kv put -f room.toml after-{id} new")).await?;
     }
-    for (key, value) in [("before", "0.10"), ("after-0", "0.11"), ("after-2", "0.11")] {
+    for (key, value) in [("before", "old"), ("after-0", "new"), ("after-2", "new")] {
         let stored = eventually(directory, &format!("kv get -f room.toml {key}")).await?;
         assert_eq!(stored.trim_end(), value);
     }

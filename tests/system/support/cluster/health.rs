@@ -53,25 +53,6 @@ const ALWAYS_EXPECTED: &[&str] = &[
     "heartbeats. The service continues without it",
     "is responding again",
     "is unavailable to this gateway",
-    // The same warnings in the wording of released binaries.
-    "this node no longer leads",
-    "this node hands over: its disk is much slower",
-    "the log of this witness holds",
-    "the trace file ends here, because its disk is too slow",
-    "connection ended: Connection reset by peer",
-    "does not read",
-    "this node is a learner",
-    "this store replaces a lost one",
-    "this node votes from slot",
-    "this store is new, and votes only after",
-    "all members have answered: this node votes",
-    "this member votes from now on",
-    "has arrived at",
-    "because of an admin's --before",
-    "heartbeats. The service goes on without it",
-    "answers again",
-    "the gateway cannot serve",
-    "this gateway keeps to the first cluster",
 ];
 
 /// The findings of all clusters of this process.
@@ -128,8 +109,7 @@ impl TestCluster {
             // A test may have changed the cluster file, so `status` is only the second source.
             let has_logged = |node| {
                 let log = self.log(node);
-                // Released binaries use the second wording.
-                log.contains("the cluster ID is") || log.contains("the id of this cluster is")
+                log.contains("the cluster ID is")
             };
             if self.cluster().nodes.iter().all(|member| has_logged(member.id)) {
                 break;
@@ -207,15 +187,7 @@ fn is_warning(line: &str) -> bool {
 
 /// Whether a line says that either end of a connection has refused the certificate of the other.
 fn is_refusal(line: &str) -> bool {
-    let is_ended = [
-        "connection closed: ",
-        "rejected",
-        "cannot accept node",
-        "not connected: ",
-        // The wording of released binaries.
-        "connection ended: ",
-        "refuse",
-    ];
+    let is_ended = ["connection closed: ", "rejected", "cannot accept node", "not connected: "];
     let is_about_it = ["the certificate", "this certificate", "node's certificate"];
     is_about_it.iter().any(|part| line.contains(part))
         && is_ended.iter().any(|part| line.contains(part))
