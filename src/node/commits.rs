@@ -140,10 +140,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.persister.end_founding().map_err(Error::Log)?;
                 self.replica.end_founding();
             }
-            // A node that has the switch from a snapshot never writes its command to the log.
-            if self.knows_hash_switch() && !self.is_committing() {
-                self.persister.mark_hash_switch().map_err(Error::Log)?;
-            }
             let mut actions = self.on_notices(notices, outputs)?;
             // A node's messages to itself, such as its own vote, wait for the sync like any other.
             actions.extend(own.into_iter().map(|envelope| Input::Message(envelope).into()));

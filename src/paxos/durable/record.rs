@@ -114,28 +114,6 @@ pub enum Record {
 }
 
 impl Record {
-    /// Whether this record holds a command that switches the hash function.
-    pub(crate) fn switches_hash(&self) -> bool {
-        match self {
-            Record::Accepted(Run { commands, .. }) | Record::Learned { commands, .. } => {
-                commands.iter().any(Command::switches_hash)
-            }
-            Record::Imported { accepted, .. } => {
-                accepted.iter().any(|value| value.command.switches_hash())
-            }
-            Record::Promised(_)
-            | Record::Decided(_)
-            | Record::Incarnation { .. }
-            | Record::Trimmed { .. }
-            | Record::Standing { .. }
-            | Record::Heard { .. }
-            | Record::Moved { .. }
-            | Record::Testified { .. }
-            | Record::Lost { .. }
-            | Record::Members { .. } => false,
-        }
-    }
-
     /// The ballot that this record promises, if any.
     #[must_use]
     pub(crate) fn promised(&self) -> Option<Ballot> {

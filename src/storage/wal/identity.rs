@@ -1,8 +1,8 @@
 //! The identity of a store, which never changes.
 //!
 //! Version 2 of the file marks a store that must not vote yet (`paxos::stores::founding`). Every
-//! other store has version 4, or 5 from the hash switch on (`rsm::hash`). Versions 1 and 3 are
-//! raised when the store is opened. An older binary would otherwise take newer data for corruption.
+//! other store has version 5. Versions 1, 3 and 4 are raised when the store is opened. An older
+//! binary would otherwise take newer data for corruption.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -35,8 +35,8 @@ pub(super) enum IdentityFormat {
     Plain = 1,
     Founding = 2,
     Versioned = 3,
-    Current = 4,
-    Switched = 5,
+    WithoutHashSwitch = 4,
+    Current = 5,
 }
 
 impl IdentityFormat {
@@ -124,9 +124,9 @@ impl Identity {
         let format = match FILE.read(path) {
             Err(Error::Newer { found: 2, .. }) => IdentityFormat::Founding,
             Err(Error::Newer { found: 3, .. }) => IdentityFormat::Versioned,
-            Err(Error::Newer { found: 4, .. }) => IdentityFormat::Current,
+            Err(Error::Newer { found: 4, .. }) => IdentityFormat::WithoutHashSwitch,
             // For a format above this one, the second read fails, and names the newest known one.
-            Err(Error::Newer { .. }) => IdentityFormat::Switched,
+            Err(Error::Newer { .. }) => IdentityFormat::Current,
             read => return Ok((read?.ok_or_else(missing)?, IdentityFormat::Plain)),
         };
         Ok((format.file().read(path)?.ok_or_else(missing)?, format))
@@ -142,7 +142,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::paxos::{Command, Record, Request, Run, Slot, Wal, testing};
+    use crate::paxos::Wal;
     use crate::storage::wal::{Options, Store};
 
     /// Fails if the founding flag changes its encoding, if opening the store clears the flag, or if
@@ -168,35 +168,16 @@ mod tests {
         let (path, file) = (folder.path(), folder.path().join("identity"));
         let identity = Identity::new("room", NodeId(1), Incarnation(7));
         Store::format(path, &identity, Options { ballast_bytes: 0 }).expect("created");
-        let current = include_bytes!("../../../tests/fixtures/identity.v4");
+        let current = include_bytes!("../../../tests/fixtures/identity.v5");
         assert_eq!(fs::read(&file).expect("written"), current);
         identity.write(&file, IdentityFormat::Plain).expect("writable");
         let v1 = fs::read(&file).expect("written");
         let v3 = include_bytes!("../../../tests/fixtures/identity.v3");
-        for older in [&v1[..], v3] {
+        let v4 = include_bytes!("../../../tests/fixtures/identity.v4");
+        for older in [&v1[..], v3, v4] {
             fs::write(&file, older).expect("writable");
             assert_eq!(Store::open(path).expect("opens").identity(), &identity);
             assert_eq!(fs::read(&file).expect("written"), current);
-        }
-    }
-
-    /// Fails if release 0.10.0 would open a log with the switch, or if the mark is lost again.
-    #[test]
-    fn a_vote_for_the_hash_switch_raises_the_format() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (path, file) = (folder.path(), folder.path().join("identity"));
-        let identity = Identity::new("room", NodeId(1), Incarnation(7));
-        Store::format(path, &identity, Options { ballast_bytes: 0 }).expect("created");
-        let request = Request::sample(1, 1, "x");
-        for (slot, command, format) in [
-            (0, Command::Request(request.clone()), IdentityFormat::Current),
-            (1, Command::SwitchHash(Vec::new(), request), IdentityFormat::Switched),
-            (2, Command::Noop, IdentityFormat::Switched),
-        ] {
-            let (ballot, first) = (testing::ballot(1, 0), Slot(slot));
-            let run = Run { ballot, after: first, first, commands: vec![command] };
-            Store::open(path).expect("opens").commit(&[Record::Accepted(run)]).expect("written");
-            assert_eq!(Identity::read(&file).expect("readable").1, format);
         }
     }
 
