@@ -34,18 +34,6 @@ pub(crate) struct ReviveArgs {
 /// The heading of these flags in `--help`.
 const POLLS: &str = "Poll service";
 
-/// Adds the flag names with which a 0.10.0 node restarts a member. During a rolling upgrade, that
-/// node starts the new binary.
-pub(crate) fn with_previous_flags(node: clap::Command) -> clap::Command {
-    node.mut_args(|flag| match flag.get_long() {
-        Some("cluster-name") => flag.alias("cluster"),
-        Some("snapshot-every") => flag.alias("snapshot-slots"),
-        Some("leave-slot-empty") => flag.alias("skip-slot"),
-        Some("drop-messages") => flag.alias("drop"),
-        _ => flag,
-    })
-}
-
 /// The member that this process runs: its cluster, id and store.
 pub(crate) struct Own<'a> {
     pub(crate) cluster: &'a Cluster,
