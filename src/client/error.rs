@@ -159,10 +159,10 @@ impl ErrorKind {
             ErrorKind::HistoryGone | ErrorKind::HistoryLost => false,
             // The refusal is decided in the log under the request's number, so the session table
             // answers every other copy with the same refusal.
-            ErrorKind::DiskFull | ErrorKind::HistoryIndexFull | ErrorKind::LocksFull => false,
-            // This refusal is in the log too, unless the leader runs release 0.4.0. Then a delayed
-            // copy may be applied when the table has room again.
-            ErrorKind::SessionsFull => true,
+            ErrorKind::DiskFull
+            | ErrorKind::HistoryIndexFull
+            | ErrorKind::LocksFull
+            | ErrorKind::SessionsFull => false,
             // A reply exists only for a command that was applied.
             ErrorKind::ReplyTooLong | ErrorKind::UnreadableReply => true,
             // The stored replies are gone with the session, and one of them may have been lost on
@@ -209,7 +209,7 @@ mod tests {
             (Error::TooLong(1), ErrorKind::DiskFull, false, true),
             (Error::TooLong(2), ErrorKind::HistoryIndexFull, false, true),
             (Error::TooLong(3), ErrorKind::LocksFull, false, true),
-            (Error::TooLong(4), ErrorKind::SessionsFull, true, true),
+            (Error::TooLong(4), ErrorKind::SessionsFull, false, true),
             (Error::TooLong(1000), ErrorKind::HistoryGone, false, false),
             (Error::TooLong(1001), ErrorKind::HistoryLost, false, false),
             (Error::UnknownSession, ErrorKind::SessionEnded, true, false),
@@ -249,7 +249,7 @@ mod tests {
             (Error::Closed.into(), ErrorKind::Closed, true),
             (Error::REPLY_TOO_LONG.into(), ErrorKind::ReplyTooLong, true),
             (Error::HISTORY_GONE.into(), ErrorKind::HistoryGone, true),
-            (Error::of_shortage(Shortage::Sessions).into(), ErrorKind::SessionsFull, true),
+            (Error::of_shortage(Shortage::Sessions).into(), ErrorKind::SessionsFull, false),
             (Error::of_shortage(Shortage::Locks).into(), ErrorKind::LocksFull, false),
             (too_long.into(), ErrorKind::RequestTooLong, false),
         ];

@@ -63,7 +63,7 @@ impl MockNode {
         assert_eq!(hello.cluster, "room");
         let leader = leader.map(NodeId);
         conn.send(&Greeting::Welcome { node: self.id, leader, found: Vec::new() }).await;
-        conn.send(&introduction).await;
+        conn.send(&Introduction { decided: Some(Slot(0)), ..introduction }).await;
         conn.next::<Introduction>().await;
         conn
     }
@@ -109,12 +109,13 @@ impl MockConnection {
         loop {
             match self.message().await.expect("a request") {
                 ToNode::Request(request) => return request.number.0,
+                ToNode::First(first) => return first.request.number.0,
                 ToNode::Subscribe { .. } | ToNode::Query { .. } | ToNode::Pulse => {}
                 ToNode::Members { .. } => {}
                 ToNode::Post(_) | ToNode::KeepAlive { .. } | ToNode::Lease { .. } | ToNode::End => {
                     panic!("not from a session without a lease, that goes by the leader")
                 }
-                ToNode::First(_) | ToNode::Multiplexed { .. } => panic!("not to a scripted node"),
+                ToNode::Multiplexed { .. } => panic!("not to a scripted node"),
                 ToNode::Status { .. }
                 | ToNode::Order { .. }
                 | ToNode::Guests { .. }
@@ -348,7 +349,9 @@ async fn without_a_leader_the_archive_still_comes() {
     assert_eq!(page, Page { first, next, entries: vec![entry] });
     // A node that becomes leader must receive again what it may have refused before.
     let mut ticket = client.submit(body("a")).await.expect("taken");
+    conn.send(&FromNode::Leader(Some(NodeId(0)))).await;
     assert_eq!(conn.request().await, 1);
+    conn.send(&FromNode::Leader(None)).await;
     let why = Refusal::NotLeader(None);
     conn.send(&FromNode::Rejected { number: RequestNumber(1), why }).await;
     conn.send(&FromNode::Leader(Some(NodeId(0)))).await;
@@ -395,8 +398,7 @@ async fn a_first_request_that_waits_for_a_leader_is_routed() {
     let client = Client::open(&cluster, ClientId(1));
     let mut routes = client.routes();
     let _ticket = client.submit(body("a")).await.expect("taken");
-    let introduction = Introduction { decided: Some(Slot(5)), ..Introduction::own(None) };
-    let mut conn = mocks[0].open_as(None, introduction).await;
+    let mut conn = mocks[0].open(None).await;
     // The driver takes calls in order, so it has the request once the subscription arrives.
     let _pages = client.subscribe(Slot(0)).await.expect("taken");
     while !matches!(conn.message().await.expect("connected"), ToNode::Subscribe { .. }) {}

@@ -22,7 +22,8 @@ impl SessionHarness {
 
     fn with_ttl(ttl: Duration) -> SessionHarness {
         let notices = broadcast::Sender::new(8);
-        let session = Session::new(ClientId(7), ttl, false, notices);
+        let mut session = Session::new(ClientId(7), ttl, false, notices);
+        session.on_handshake(Some(NodeId(0)), Some(Slot(0)));
         SessionHarness { session, window: Arc::new(Semaphore::new(8)), now: Instant::now() }
     }
 
@@ -44,7 +45,7 @@ impl SessionHarness {
             permit,
         };
         let messages = self.session.submit(RequestNumber(number), unanswered, self.now);
-        assert!(matches!(messages, Some(ToNode::Request(_))));
+        assert_eq!(messages.is_some(), number > 1 || self.session.has_leader);
         (queued, reply)
     }
 
@@ -62,7 +63,9 @@ impl SessionHarness {
     fn again(&mut self) -> Vec<(u64, u64)> {
         let messages = self.session.resend_all(self.now);
         let request = |message: &ToNode| match message {
-            ToNode::Request(request) => Some((request.number.0, request.low_water.0)),
+            ToNode::Request(request) | ToNode::First(FirstRequest { request, .. }) => {
+                Some((request.number.0, request.low_water.0))
+            }
             _ => None,
         };
         messages.iter().filter_map(request).collect()
@@ -136,8 +139,8 @@ fn only_overdue_messages_are_resent() {
     assert_eq!(it.session.overdue(start + Duration::from_millis(99)), []);
     let messages = it.session.overdue(start + Duration::from_millis(100));
     assert!(
-        matches!(&messages[..], [ToNode::Request(one), ToNode::Query { id: 1, .. }]
-        if one.number == RequestNumber(1)),
+        matches!(&messages[..], [ToNode::First(one), ToNode::Query { id: 1, .. }]
+        if one.request.number == RequestNumber(1)),
         "{messages:?}"
     );
     let messages = it.session.overdue(start + Duration::from_millis(160));
@@ -253,6 +256,7 @@ fn slots_named(messages: Vec<ToNode>) -> Vec<Option<u64>> {
 #[test]
 fn every_copy_of_a_first_request_names_the_same_slot() {
     let mut it = SessionHarness::new();
+    it.session.on_handshake(None, None);
     let mut replies = [it.submit(1).1, it.submit(2).1];
     it.session.on_handshake(Some(NodeId(0)), Some(Slot(30)));
     it.on_message(FromNode::Decided(Slot(40)));
@@ -271,8 +275,8 @@ fn every_copy_of_a_first_request_names_the_same_slot() {
 #[test]
 fn a_first_request_waits_for_a_node_that_knows_a_leader() {
     let mut it = SessionHarness::new();
-    let _reply = it.submit(1);
     it.session.on_handshake(None, Some(Slot(30)));
+    let _reply = it.submit(1);
     assert_eq!(it.session.on_connected(it.now), []);
     it.on_message(FromNode::Decided(Slot(90_000)));
     it.on_message(FromNode::Leader(Some(NodeId(1))));
