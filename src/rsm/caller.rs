@@ -38,7 +38,7 @@ impl Caller<'_> {
         }
         let admins: Vec<_> = self.admins.iter().map(String::as_str).collect();
         let admins = if admins.is_empty() { "none".to_owned() } else { admins.join(", ") };
-        Err(format!("only admins may {what}; {:?} is none (admins: {admins})", self.name))
+        Err(format!("only admins may {what}; {:?} is not an admin (admins: {admins})", self.name))
     }
 
     /// Checks that the caller may act under `name`. Only admins may use another's name.
@@ -52,7 +52,7 @@ impl Caller<'_> {
             return Ok(());
         }
         let name = String::from_utf8_lossy(name);
-        self.must_be_admin_to(&format!("speak under another name, such as {name:?}"))
+        self.must_be_admin_to(&format!("act on behalf of another user, such as {name:?}"))
     }
 }
 

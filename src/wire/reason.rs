@@ -1,7 +1,7 @@
 //! Formats and parses the refusal texts that programs act on.
 //!
 //! A refusal is sent as a sentence, which the receiver parses to choose retries, exit statuses and
-//! advice. These texts are therefore part of the protocol. [`readable`] rewords them for display.
+//! advice. These texts are therefore part of the protocol.
 //!
 //! A sentence must match a whole template. Names, addresses and paths appear only in the template's
 //! fields, so user input cannot change which reason is recognized.
@@ -9,11 +9,9 @@
 //! Three types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
 //! `node::Unchanged`. Tests check that these parse as the right reason.
 
-mod wording;
+mod previous;
 
 use std::fmt::Display;
-
-pub(crate) use wording::readable;
 
 /// The categories of refusals. If members refuse for different reasons, the first category wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,58 +45,68 @@ macro_rules! reasons {
 // A field `{name}` is one word, and a field `{name..}` is any text.
 reasons! {
     Certificate {
-        // This template must come first, because it begins with a path, which may be any text.
         UnknownAuthority =
-            "{file..} does not have the authority of the node's certificate: get the new ca.crt",
-        TlsRequired = "this node requires TLS: give --certs",
+            "the node's certificate is not signed by any CA in {file..}; get the cluster's \
+             current ca.crt",
+        TlsRequired = "this node requires TLS; pass --certs",
         OtherMember = "the certificate of node {node} is for {found..}, not for {name}",
-        ClientOnly = "the certificate for {name} is only that of a client",
-        NoHostName = "the certificate has no host name",
-        OtherSession = "{name} did not begin this session: the certificate of its client is needed",
+        ClientOnly = "the certificate for {name} is a client certificate, not a node certificate",
+        NoHostName = "the certificate of the client has no DNS name in subjectAltName",
+        OtherSession =
+            "{name} does not own this session; use the certificate of the client that started it",
         // Faults that this side finds in the certificate of the other side.
-        PeerAbsent = "it has no certificate",
-        PeerUnsigned = "no authority in ca.crt has signed the certificate",
-        PeerExpired = "the certificate has ended",
+        PeerAbsent = "the remote side presented no certificate",
+        PeerUnsigned = "the certificate is not signed by any CA in ca.crt",
+        PeerExpired = "the certificate has expired",
         PeerNotYetValid = "the certificate is not valid yet: compare the clocks",
-        PeerUsage = "the certificate is for another use: members need one for servers and clients, \
-                     and clients one for clients",
-        PeerInvalid = "the certificate is wrong: {fault..}",
+        PeerUsage =
+            "the certificate has the wrong extended key usage: members need serverAuth and \
+             clientAuth, and clients need clientAuth",
+        PeerInvalid = "the certificate is invalid: {fault..}",
         // TLS alerts that the other side sends about this side's certificate.
-        OwnAbsent = "it requires a certificate",
-        OwnUnsigned = "none of the authorities that it trusts has signed this certificate",
-        OwnExpired = "this certificate has ended, or is not valid yet",
-        OwnInvalid = "it does not accept this certificate: {alert..}",
+        OwnAbsent = "a client certificate is required",
+        OwnUnsigned =
+            "the certificate on this machine is not signed by any CA that the remote side trusts",
+        OwnExpired = "the certificate on this machine has expired or is not valid yet",
+        OwnInvalid = "the certificate on this machine was not accepted: TLS alert {alert..}",
     }
     Permission {
         NotAdmin = "only admins may {what..}",
-        Denied = "{name} is denied",
+        Denied = "access denied for \"{name}\"",
     }
     Plaintext {
-        NoTls = "it does not speak TLS (give --tls prefer while the cluster moves)",
+        NoTls =
+            "the node does not use TLS (pass --tls prefer while the cluster is migrating to TLS)",
     }
     Cluster {
         OtherCluster = "this is cluster {difference..}",
     }
     Connection {
-        OtherProtocol = "this node speaks protocol {supported}, not {requested}",
+        OtherProtocol =
+            "protocol version mismatch: the server uses version {supported}, but the client \
+             requested version {requested}",
         Full = "too many clients are connected{limit..}",
-        NotJoined = "this node has not joined yet",
-        Crowded = "too many callers at a time have not said who they are",
+        NotJoined = "this node has not joined the cluster yet",
+        Crowded = "too many connections are waiting to complete the handshake",
     }
     Reconfiguration {
-        AlreadyMember = "node {node} is a member already",
-        OtherId = "the next id is {next}, not {given}",
-        LastReplica = "node {node} is the only member that can lead",
-        TooManyWitnesses = "{some} of {all} members would be {noun..}: a majority needs a replica",
-        Busy = "another change is under way",
-        Rejoining = "node {node} rejoins: wait for it",
-        FetchingSnapshot = "node {node} still fetches a snapshot: wait for it",
-        Holes = "slots {range} are left empty: heal them first",
-        LearnerSilent = "node {node} cannot vote yet: it does not answer",
+        AlreadyMember = "node {node} is already a member",
+        OtherId = "the next node ID is {next}, not {given}",
+        LastReplica = "node {node} is the only member that can be the leader",
+        TooManyWitnesses =
+            "the membership was not changed: {some} of {all} members would be {noun..}, but \
+             replicas must outnumber witnesses",
+        Busy = "another membership change or leadership transfer is in progress",
+        Rejoining = "node {node} is still rejoining; wait for it to finish",
+        FetchingSnapshot = "node {node} is still fetching a snapshot; wait for it to finish",
+        Holes = "slots {range} were left empty and must be filled first",
+        LearnerSilent = "node {node} cannot vote yet: it is not responding",
         MemberSilent =
-            "nothing has changed: {all..} would be the members, and node {node} does not answer",
+            "the membership was not changed: the new members would be {all..}, but node {node} is \
+             not responding",
         MembersSilent =
-            "nothing has changed: {all..} would be the members, and nodes {nodes..} do not answer",
+            "the membership was not changed: the new members would be {all..}, but nodes \
+             {nodes..} are not responding",
     }
 }
 
@@ -114,23 +122,17 @@ pub(crate) const NOT_CONNECTED: &str = "not connected: ";
 impl Reason {
     /// Returns the reason that a sentence states, or `None` for an unknown sentence. The sentence
     /// may begin with one of this module's prefixes, or with the address from [`with_address`]. It
-    /// may also have the wording of [`readable`].
+    /// may also have the wording of the previous release.
     pub(crate) fn parse(sentence: &str) -> Option<Reason> {
         let sentence = without_prefix(sentence);
-        let find = |text: &str| {
-            REASONS.iter().map(|(reason, ..)| *reason).find(|reason| reason.fields(text).is_some())
-        };
-        find(sentence).or_else(|| find(&wording::original(sentence)?))
+        let current = REASONS.iter().map(|(reason, _, text)| (*reason, *text));
+        let mut templates = current.chain(previous::TEXTS.iter().copied());
+        templates.find(|(_, text)| matches(text, sentence)).map(|(reason, _)| reason)
     }
 
     /// Returns the sentence for this reason, with a value for each field.
     pub(crate) fn format(self, fields: &[&dyn Display]) -> String {
         fill(self.text(), fields)
-    }
-
-    /// Returns the values of the fields, if the whole sentence is the text of this reason.
-    pub(crate) fn fields(self, sentence: &str) -> Option<Vec<&str>> {
-        fields_of(self.text(), sentence)
     }
 
     pub(crate) fn kind(self) -> Kind {
@@ -163,28 +165,29 @@ fn fill(template: &str, fields: &[impl Display]) -> String {
     fields.iter().zip(literals).fold(first, |all, (field, next)| format!("{all}{field}{next}"))
 }
 
-/// Returns the values of the fields, if the whole sentence matches the template.
-fn fields_of<'s>(template: &str, sentence: &'s str) -> Option<Vec<&'s str>> {
+/// Whether the whole sentence matches the template.
+fn matches(template: &str, sentence: &str) -> bool {
     let mut parts = parts(template).peekable();
-    let (mut rest, mut fields) = (sentence.strip_prefix(parts.next()?)?, Vec::new());
+    let Some(mut rest) = parts.next().and_then(|first| sentence.strip_prefix(first)) else {
+        return false;
+    };
     while let (Some(name), Some(literal)) = (parts.next(), parts.next()) {
-        let (field, after) = match parts.peek() {
-            Some(_) => rest.split_once(literal)?,
-            None => (rest.strip_suffix(literal)?, ""),
+        let split = match parts.peek() {
+            Some(_) => rest.split_once(literal),
+            None => rest.strip_suffix(literal).map(|field| (field, "")),
         };
-        if field.contains(' ') && !name.ends_with("..") {
-            return None;
+        match split {
+            Some((field, after)) if name.ends_with("..") || !field.contains(' ') => rest = after,
+            _ => return false,
         }
-        fields.push(field);
-        rest = after;
     }
-    rest.is_empty().then_some(fields)
+    rest.is_empty()
 }
 
-/// Returns a rejection as clients report it: with the node's address, and in readable wording.
+/// Returns a rejection as clients report it: with the node's address.
 pub(crate) fn with_address(address: &str, sentence: &str) -> String {
     let rejected = if sentence.starts_with(BY_CLIENT) { "" } else { " rejected the request" };
-    format!("{address}{rejected}: {}", readable(sentence))
+    format!("{address}{rejected}: {sentence}")
 }
 
 fn without_prefix(sentence: &str) -> &str {

@@ -11,7 +11,7 @@ use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Members, NodeId, Slot};
 use crate::server::{self, ChangeError, JoinError};
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 
 /// Maximum wait for a membership change to be decided, including any leader changes.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,10 +68,9 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
 }
 
 fn with_remedy(reason: Option<Reason>, sentence: &str) -> String {
-    let shown = readable(sentence);
     match reason.and_then(remedy) {
-        Some(remedy) => format!("{shown}. {remedy}"),
-        None => shown,
+        Some(remedy) => format!("{sentence}. {remedy}"),
+        None => sentence.to_owned(),
     }
 }
 
@@ -173,13 +172,13 @@ mod tests {
         for (why, reason) in cases {
             assert_eq!(Reason::parse(&why.to_string()), Some(reason), "{why}");
             let failure = Failure::from(ChangeError::Refused(why.to_string()));
-            let (shown, advice) = (readable(&why.to_string()), remedy(reason).expect("advice"));
-            assert_eq!(failure.to_string(), format!("{shown}. {advice}"));
+            let advice = remedy(reason).expect("advice");
+            assert_eq!(failure.to_string(), format!("{why}. {advice}"));
             assert!(failure.is(Status::Unavailable), "{failure:?}");
         }
         // The text of this refusal already includes the advice.
         let why = Impossible::OtherKind(one, true).to_string();
-        assert_eq!(with_remedy(Reason::parse(&why), &why), readable(&why));
+        assert_eq!(with_remedy(Reason::parse(&why), &why), why);
     }
 
     /// Fails if a change that the command itself rejects gets other advice than the leader's

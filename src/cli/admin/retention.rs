@@ -15,7 +15,7 @@ use crate::paxos::{Retain, RetentionPolicy, Slot};
 use crate::text::terminal::harmless;
 use crate::wire::client::NoChange;
 use crate::wire::clocks::span;
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 use crate::wire::retention::{History, RetentionHold, RetentionReport};
 
 /// Show or limit how much history the cluster keeps.
@@ -232,13 +232,12 @@ impl Leader {
 }
 
 fn refused(why: &str) -> Failure {
-    let shown = readable(why);
     match Reason::parse(why) {
         None => Failure::new(
             Status::Config,
-            format!("nothing was changed: {}", harmless(shown.as_bytes())),
+            format!("nothing was changed: {}", harmless(why.as_bytes())),
         ),
-        reason => unanswered::with_reason(reason, &shown),
+        reason => unanswered::with_reason(reason, why),
     }
 }
 

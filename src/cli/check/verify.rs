@@ -12,7 +12,7 @@ use crate::cli::write_line;
 use crate::text::invocation::PROGRAM;
 use crate::tools::blocking::Blocking;
 use crate::tools::verify::{Error, Found, verify};
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 
 /// Compare the logs that members have executed, using `node --log-file` files or running members.
 ///
@@ -98,7 +98,7 @@ impl From<Error> for Failure {
             Error::Read { .. } => Failure::new(Status::Disk, error),
             Error::BrokenOff { error: why, .. } => match Reason::parse(why) {
                 None => Failure::new(Status::Unavailable, error),
-                reason => unanswered::with_reason(reason, &readable(why)),
+                reason => unanswered::with_reason(reason, why),
             },
             Error::NoCommonSlot => Failure::new(Status::Unavailable, error),
             Error::FilesBesideStates => Failure::new(Status::Usage, error),

@@ -10,7 +10,7 @@ use crate::client::{
 use crate::cluster::Cluster;
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
-use crate::wire::reason::{Kind, Reason, readable};
+use crate::wire::reason::{Kind, Reason};
 
 /// Runs the calls of a command to their end. A failure is [`explained`].
 pub(crate) fn run<T>(
@@ -104,7 +104,7 @@ pub(crate) fn by_link(error: LinkError) -> Failure {
 
 /// Returns the failure for a member's refusal, given the text of the refusal.
 pub(crate) fn by_reason(sentence: &str) -> Failure {
-    with_reason(Reason::parse(sentence), &readable(sentence))
+    with_reason(Reason::parse(sentence), sentence)
 }
 
 /// Returns a failure with the message `line`, and the exit status that fits `reason`.
@@ -213,7 +213,7 @@ mod tests {
     fn the_status_follows_from_the_reason() {
         let ann = Caller { name: "ann", is_member: false, admins: &Default::default() };
         let not_admin = ann.must_be_admin_to("hand over").expect_err("no admin");
-        assert_eq!(not_admin, "only admins may hand over; \"ann\" is none (admins: none)");
+        assert_eq!(not_admin, "only admins may hand over; \"ann\" is not an admin (admins: none)");
         let cases = [
             (&*not_admin, Status::NotOwner),
             ("a:1 rejected the request: ann is denied", Status::NotOwner),
@@ -234,12 +234,8 @@ mod tests {
         ];
         for (reason, status) in cases {
             let failure = by_reason(reason);
-            assert!(failure.is(status) && failure.to_string() == readable(reason), "{failure:?}");
+            assert!(failure.is(status) && failure.to_string() == reason, "{failure:?}");
         }
-        let shown = "only admins may hand over; \"ann\" is not an admin (admins: none)";
-        assert_eq!(by_reason(&not_admin).to_string(), shown);
-        let plain = LinkError::Refused("a:1".to_owned(), Reason::TlsRequired.format(&[]));
-        assert!(by_members([&plain], "0 of 2").is(Status::Config));
     }
 
     /// Fails if the pointer is part of the symptom, which a diagnosis keeps.

@@ -20,7 +20,6 @@ use super::certificate::{Certificate, date};
 use super::chain::{Authorities, Expiry, Usage};
 use super::credentials::{AUTHORITIES, Credentials, provider, read_pair};
 use super::{Error, diagnosis, pem, wrong};
-use crate::wire::reason::readable;
 
 /// The time by which a new certificate is backdated, to tolerate slow clocks.
 const CLOCK_SKEW_MAX: Duration = Duration::from_hours(24);
@@ -256,7 +255,7 @@ pub(crate) fn check_folder(folder: &Path, owner: Owner) -> Result<(Certificate, 
     let Credentials { own, authorities, expiry, .. } = Credentials::load(folder)?;
     let verify = |usage: &Usage| authorities.verify(&own, *usage, SystemTime::now());
     let verified = owner.usages().iter().try_for_each(verify);
-    verified.map_err(|error| wrong(folder, &readable(&diagnosis::fault(&error))))?;
+    verified.map_err(|error| wrong(folder, &diagnosis::fault(&error)))?;
     Ok((own, expiry))
 }
 

@@ -11,7 +11,7 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
 use super::certificate::Certificate;
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 
 const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
@@ -85,10 +85,10 @@ pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &E
         (Error::InvalidCertificate(CertificateError::UnknownIssuer), Some(last)) => format!(
             "{}: append the certificate of its issuer {:?} to this file, or to ca.crt if the \
              issuer is a root CA",
-            readable(&fault(error)),
+            fault(error),
             last.issuer().to_string()
         ),
-        _ => readable(&fault(error)),
+        _ => fault(error),
     }
 }
 

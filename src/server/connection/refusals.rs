@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::server::transport::incoming::Refused;
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::complaints";
 
@@ -42,8 +42,7 @@ impl Refusals {
     /// Logs why a caller was refused, or why its connection ended. A new refusal is logged as a
     /// warning. Repeats are logged at debug level.
     pub(crate) fn log(&self, address: IpAddr, reason: &str) {
-        let reason = readable(reason);
-        if self.should_warn(address, &reason, Instant::now()) {
+        if self.should_warn(address, reason, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, %address, "connection closed: {reason}");
         } else {
             tracing::debug!(target: LOG_TARGET, %address, "connection closed: {reason}");

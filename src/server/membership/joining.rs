@@ -29,7 +29,7 @@ use crate::server::Shared;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::joining";
 
@@ -49,7 +49,7 @@ pub enum ChangeError {
     #[error("cannot reach the leader: {0}")]
     NoAnswer(String),
     /// The leader refuses the change.
-    #[error("{}", readable(.0))]
+    #[error("{0}")]
     Refused(String),
 }
 
@@ -301,7 +301,6 @@ pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
             Err(error) => {
                 if logged.as_ref() != Some(&error) {
                     let (ChangeError::NoAnswer(why) | ChangeError::Refused(why)) = &error;
-                    let why = readable(why);
                     tracing::info!(
                         target: LOG_TARGET,
                         "waiting for promotion to voting member: {why}"

@@ -140,15 +140,15 @@ async fn callers_without_the_right_certificate_are_refused() {
     let ann = ca.issue("ann", Owner::Client);
     let node_1 = ca.issue("node-1.hall", Owner::Member);
     let cases = [
-        (ca.fill("other", &of_stranger), client(1), "none of the authorities that it trusts"),
-        (between("late", now - 2 * DAY, now - DAY), client(1), "has ended, or is not valid yet"),
-        (between("early", now + DAY, now + 2 * DAY), client(1), "has ended, or is not valid yet"),
-        (ca.issue("node-2.hall", Owner::Client), peer(2), "only that of a client"),
+        (ca.fill("other", &of_stranger), client(1), "not signed by any CA that the remote side"),
+        (between("late", now - 2 * DAY, now - DAY), client(1), "has expired or is not valid yet"),
+        (between("early", now + DAY, now + 2 * DAY), client(1), "has expired or is not valid yet"),
+        (ca.issue("node-2.hall", Owner::Client), peer(2), "a client certificate, not a node"),
         (ann.clone(), peer(1), "node 1 is for ann, not for node-1.hall"),
         (node_1, peer(2), "node 2 is for node-1.hall, not for node-2.hall"),
         (ca.issue("node-1.room", Owner::Member), peer(1), "is for node-1.room, not for"),
-        (ca.issue("bob", Owner::Client), client(1), "bob is denied"),
-        (ann, client(1), "ann did not begin this session"),
+        (ca.issue("bob", Owner::Client), client(1), "access denied for \"bob\""),
+        (ann, client(1), "ann does not own this session"),
     ];
     for (folder, caller, expected) in cases {
         let tls = Tls::unchecked(&folder, &servers.cluster);
@@ -157,9 +157,9 @@ async fn callers_without_the_right_certificate_are_refused() {
         assert!(why.contains(expected), "{}: {why}", folder.display());
     }
     let plain = TcpStream::connect(address).await.expect("listens");
-    assert_eq!(refusal(plain, client(1)).await, "this node requires TLS: give --certs");
+    assert_eq!(refusal(plain, client(1)).await, "this node requires TLS; pass --certs");
     let nameless = without_certificate(&ca, address).await;
-    assert_eq!(refusal(nameless, client(1)).await, "it requires a certificate");
+    assert_eq!(refusal(nameless, client(1)).await, "a client certificate is required");
 
     let eve = ca.issue("eve", Owner::Client);
     tls::install(&servers.cluster, read(&eve, &servers.cluster));
@@ -204,8 +204,7 @@ fn trusting(folder: &Path) -> ConfigBuilder<ClientConfig, WantsClientCert> {
 async fn client_rejects_a_server_with_the_wrong_certificate() {
     let ca = TestAuthority::of("vault");
     let names = [("node-1.vault", Owner::Member), ("node-0.vault", Owner::Client)];
-    for ((name, owner), expected) in names.into_iter().zip(["not for node-0.vault", "another use"])
-    {
+    for ((name, owner), expected) in names.into_iter().zip(["not for node-0.vault", "key usage"]) {
         let wrong = |cluster: &Cluster, _| Some(Tls::unchecked(&ca.issue(name, owner), cluster));
         let servers = TestServers::named("vault", 1, true, |_| MemoryWal::default(), wrong);
         tls::install(&servers.cluster, read(&ca.issue("ann", Owner::Client), &servers.cluster));
@@ -239,7 +238,7 @@ async fn rights_follow_the_cluster_file() {
     tls::install(&servers.cluster, read(&folder, &servers.cluster));
     let mut probe = servers.probe(NodeId(0)).await;
     let refused = probe.order(Order::Skip(1)).await.expect("answers").expect_err("refuses");
-    assert_eq!(refused, "only admins may inject faults; \"ann\" is none (admins: none)");
+    assert_eq!(refused, "only admins may inject faults; \"ann\" is not an admin (admins: none)");
     let refused = probe.hand_over(None).await.expect("answers").expect_err("refuses");
     assert!(refused.starts_with("only admins may transfer leadership"), "{refused}");
     let refused = probe.snapshot().await.expect("answers").expect_err("refuses");

@@ -1,8 +1,8 @@
-//! Tests that the texts of refusals stay those of release 0.2.0, and parse as their reasons.
+//! Tests that the texts of this release and of the previous one parse as their reasons.
 
 use super::*;
 
-/// Each reason with sample values for its fields, and the sentence of release 0.2.0 for these.
+/// Each reason with sample values for its fields, and the sentence that release 0.11.0 sends.
 const RELEASED: [(Reason, &[&str], &str); REASONS.len()] = [
     (
         Reason::UnknownAuthority,
@@ -82,27 +82,34 @@ const RELEASED: [(Reason, &[&str], &str); REASONS.len()] = [
     ),
 ];
 
-/// Fails if a text parses as another reason, or changes: released programs would not recognize it.
+/// Fails if a sentence of either release parses as another reason, with or without a prefix.
 #[test]
-fn each_reason_has_its_released_text() {
-    for ((reason, fields, sentence), (defined, ..)) in RELEASED.into_iter().zip(REASONS) {
+fn both_wordings_parse_as_their_reason() {
+    for ((reason, fields, released), (defined, ..)) in RELEASED.into_iter().zip(REASONS) {
         assert_eq!(reason, *defined);
         let values: Vec<&dyn Display> = fields.iter().map(|field| field as _).collect();
-        assert_eq!(reason.format(&values), sentence);
-        assert_eq!(reason.fields(sentence).as_deref(), Some(fields));
-        let (by_client, shown) = (format!("{BY_CLIENT}{sentence}"), readable(sentence));
-        assert_eq!(with_address("[::1]:7", &by_client), format!("[::1]:7: {BY_CLIENT}{shown}"));
-        assert_eq!(with_address("a:1", sentence), format!("a:1 rejected the request: {shown}"));
-        let prefixes = ["", "a:1 rejected the request: ", BY_PEER, NOT_CONNECTED];
-        let reported = prefixes.map(|prefix| format!("{prefix}{sentence}"));
-        for reported in reported.into_iter().chain([format!("a:1: {by_client}"), by_client]) {
-            assert_eq!(Reason::parse(&reported), Some(reason), "{reported}");
-            assert_eq!(Reason::parse(&readable(&reported)), Some(reason), "{reported}");
+        for sentence in [released.to_owned(), reason.format(&values)] {
+            let by_client = format!("{BY_CLIENT}{sentence}");
+            assert_eq!(with_address("[::1]:7", &by_client), format!("[::1]:7: {by_client}"));
+            let prefixes = ["", "a:1 rejected the request: ", BY_PEER, NOT_CONNECTED];
+            let reported = prefixes.map(|prefix| format!("{prefix}{sentence}"));
+            for reported in reported.into_iter().chain([format!("a:1: {by_client}"), by_client]) {
+                assert_eq!(Reason::parse(&reported), Some(reason), "{reported}");
+            }
         }
     }
 }
 
-/// Fails if a reason's kind differs from the kind that release 0.2.0 derives from the text.
+/// Fails if a template changes. Release 0.11.0 parses exactly these, and its clients would
+/// otherwise retry a permanent rejection.
+#[test]
+fn the_templates_are_those_that_the_previous_release_parses() {
+    let templates: Vec<&str> = REASONS.iter().map(|(_, _, text)| *text).collect();
+    let released = include_str!("../../../tests/fixtures/rejections.txt");
+    assert_eq!(templates, released.lines().collect::<Vec<_>>());
+}
+
+/// Fails if a reason's kind differs from the kind that the words of its text imply.
 #[test]
 fn each_reason_has_its_released_kind() {
     for (reason, _, sentence) in RELEASED {

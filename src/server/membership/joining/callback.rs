@@ -26,7 +26,7 @@ use crate::server::transport::incoming::{Identity, Incoming, meet};
 use crate::server::transport::outgoing::{Answer, dial};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::hello::Caller;
-use crate::wire::reason::{Reason, readable};
+use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::joining::callback";
 
@@ -156,7 +156,7 @@ fn describe_failures(members: &[Member], contacts: &Contacts) -> String {
             Some(Contact::IdInUse) => return ID_IN_USE.to_owned(),
             Some(Contact::Awaited | Contact::Reached) | None => continue,
         };
-        failures.push(format!("node {} at {address}: {}", id.0, readable(why)));
+        failures.push(format!("node {} at {address}: {why}", id.0));
     }
     format!("this node cannot connect to a majority of the members ({})", failures.join("; "))
 }
