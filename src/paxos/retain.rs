@@ -61,8 +61,8 @@ impl fmt::Display for Retain {
                 max_age_ms.map_or(Ok(()), |ms| write!(f, " for {ms} ms"))?;
                 max_bytes.map_or(Ok(()), |bytes| write!(f, " of {bytes} bytes"))
             }
-            Retain::Before(slot) => write!(f, "cut before slot {slot}"),
-            Retain::Snapshot => write!(f, "snapshot after a cut"),
+            Retain::Before(slot) => write!(f, "truncate history before slot {slot}"),
+            Retain::Snapshot => write!(f, "snapshot after history truncation"),
             Retain::Resume => write!(f, "resume retention"),
         }
     }

@@ -11,7 +11,7 @@ use crate::apps::replay::texts;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths;
 use crate::cli::common::shell::quote_os;
-use crate::node::trace::{annotation, wording};
+use crate::node::trace::annotation;
 use crate::node::{self, Pace};
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
@@ -258,7 +258,7 @@ fn print_text(
 
 /// Describes a command as a replay does: in one line, with long texts shortened.
 fn describe(command: &Command, service: &ServiceSpec) -> String {
-    wording::command_label(&annotation::describe(command, texts::of(service)).text)
+    annotation::describe(command, texts::of(service)).text
 }
 
 #[cfg(test)]

@@ -233,7 +233,7 @@ pub(crate) fn describe(command: &Command, text_of: TextOf) -> Description {
         | Command::RequestAfter(_, request)
         | Command::SwitchHash(_, request) => {
             if stand_in::matches(&request.body) {
-                return "a request, refused for lack of room".to_owned().into();
+                return "rejected request (resource limit reached)".to_owned().into();
             }
             let unknown = || "a request to the service".to_owned().into();
             return text_of(&request.body).unwrap_or_else(unknown);
@@ -242,11 +242,11 @@ pub(crate) fn describe(command: &Command, text_of: TextOf) -> Description {
         Command::End(_) => "a client leaves".to_owned(),
         Command::Wake(_) => "a timer expires".to_owned(),
         Command::TimeCheck(check) => {
-            check.order.as_ref().map_or("a check of the time".to_owned(), ToString::to_string)
+            check.order.as_ref().map_or("record the current time".to_owned(), ToString::to_string)
         }
-        Command::SetTime(_) => "the time is set back".to_owned(),
+        Command::SetTime(_) => "set the cluster clock back".to_owned(),
         Command::Members(members) => format!("the members are now {members}"),
-        Command::Activate(version) => format!("version {version} of the service begins"),
+        Command::Activate(version) => format!("activate service version {version}"),
         Command::Retain(order) => order.to_string(),
     };
     text.into()

@@ -1,6 +1,8 @@
 //! Turns the texts of a trace, and the errors of its parser, into messages for people.
+//!
+//! Traces of release 0.11.0 and earlier store some texts in a different wording.
 
-/// The phrases of step-down reasons as traces store them, each with its displayed text.
+/// The phrases of step-down reasons as earlier traces store them, each with its displayed text.
 const STEP_DOWN_PHRASES: [(&str, &str); 5] = [
     ("the members have changed", "the membership changed"),
     ("has handed over to", "transferred leadership to"),

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::client::View;
-use crate::node::trace::wording::step_down_reason;
 use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure};
 use crate::rsm::versions::FIRST_VERSION;
 use crate::server::erased::ServerNode;
@@ -132,7 +131,7 @@ impl StatusLog {
                 "this node stepped down as leader: it is starting a new election"
             );
         } else if let Some(Tenure { ballot, .. }) = before {
-            let reason = step_down_reason(&evidence.reason(ballot, replica));
+            let reason = evidence.reason(ballot, replica);
             tracing::warn!(target: LOG_TARGET, "this node stepped down as leader: {reason}");
         }
     }

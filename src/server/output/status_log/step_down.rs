@@ -43,8 +43,6 @@ impl Evidence {
     }
 
     /// Returns the reason why the leadership in this ballot has ended.
-    ///
-    /// Traces store this text. `trace::wording` translates it for display.
     pub(crate) fn reason(&self, ballot: Ballot, replica: &Replica) -> String {
         let config = replica.config();
         let successor = replica.view().filter(|view| *view > ballot).map(|view| view.node.0);
@@ -52,20 +50,24 @@ impl Evidence {
         let has_majority = config.nodes().count() - self.silent.len() >= config.quorum();
         match (successor, stall) {
             _ if config.configuration() > ballot.configuration() => {
-                "the members have changed".to_owned()
+                "the membership changed".to_owned()
             }
-            (Some(node), _) if self.is_handing_over => format!("it has handed over to node {node}"),
+            (Some(node), _) if self.is_handing_over => {
+                format!("it transferred leadership to node {node}")
+            }
             (_, Some((_, stall))) if has_majority || successor.is_some() => format!(
                 "its event loop stalled for {} ms. Look for a slow method of the state machine, a \
                  slow disk, a paused process or an overloaded machine",
                 stall.as_millis()
             ),
-            (Some(node), _) => format!("node {node} has begun a later view"),
-            (None, _) if has_majority => "another member knows a later view or later slots".into(),
+            (Some(node), _) => format!("node {node} started an election with a higher ballot"),
+            (None, _) if has_majority => {
+                "another member has a higher ballot or a more recent log".into()
+            }
             (None, _) => {
                 let silent: Vec<_> =
                     self.silent.iter().map(|it| format!("node {}", it.0)).collect();
-                format!("it has lost its majority: no answer from {}", silent.join(", "))
+                format!("it lost its quorum after receiving no response from {}", silent.join(", "))
             }
         }
     }
