@@ -12,11 +12,9 @@
 //! - sled reuses a segment only after it has moved all pages out of it, even deleted ones, and it
 //!   moves one page for each page that it replaces. Many small commits leave many pages, and large
 //!   commits replace few, so the file would grow without bound. [`SledLog::drive_cleaner`] prevents
-//!   that, and [`SledLog::shrink`] rewrites a file that is already too large.
-//! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
-//!   more. Such files are removed first, under the store's lock.
-//! - sled refuses an intact log if `conf` or its index (`snap.*`) is damaged, although it can
-//!   rebuild both. It also takes any file named `snap.*` for the index. Such files are moved aside.
+//!   that, and [`sled_repair::shrink`] rewrites a file that is already too large.
+//! - sled refuses an intact log because of leftover, stray or damaged files that hold no records.
+//!   [`sled_repair`] moves those out of the way first.
 //! - On damage, sled panics or drops the newest values. After `Corruption` or an unexplained panic,
 //!   the log counts as *damaged*, never as *empty*. The high-water file reveals dropped values.
 //!   sled also panics on system errors such as too little memory; these are not reported as damage
@@ -32,7 +30,6 @@
 //! - sled does not sync the file `conf` of a new log, so [`SledLog::open`] syncs it.
 //! - A dropped sled instance releases its lock late, so opening retries for a second.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,10 +40,8 @@ use std::time::{Duration, Instant};
 use super::device::{BLOCK_BYTES, Sled};
 use super::error::Error;
 use super::journal::Step;
-use crate::storage::disk::space::Space;
+use super::sled_repair;
 use crate::storage::disk::{hook, mode, sync, verdict};
-
-const LOG_TARGET: &str = "indelible::wal::sled_log";
 
 /// The segment size of sled, a power of two. The size is part of the store's format, since it is
 /// fixed when the file is created. With 8 MiB, a page may reach 2 MiB before it leaves the log.
@@ -67,18 +62,6 @@ const CLEANER: &[u8] = b"cleaner";
 
 /// The file size from which the cleaner needs help. At each multiple, it gets more.
 const CLEANING_BYTES: u64 = 128 << 20;
-
-/// The file size above which a start rewrites the file.
-const SWOLLEN_BYTES: u64 = if cfg!(test) { 64 << 20 } else { 512 << 20 };
-
-/// The folder within the log's folder in which the file is rewritten.
-const REWRITTEN: &str = "rewritten";
-
-/// The bytes after the content of sled's index: the content's length and its checksum.
-const INDEX_TRAILER_BYTES: usize = 12;
-
-/// The bytes after the content of `conf`: the content's checksum.
-const CONF_TRAILER_BYTES: usize = 4;
 
 pub(super) struct SledLog {
     folder: PathBuf,
@@ -126,17 +109,15 @@ impl SledLog {
     pub(super) fn open(folder: &Path) -> Result<SledLog, Error> {
         let io = |error| Error::io(folder, error);
         fs::create_dir_all(folder).map_err(io)?;
-        // A kill during an earlier start may have left a file on which sled would fail.
-        remove_generating(folder)?;
-        remove_rewritten(folder)?;
-        refuse_blobs(folder)?;
+        sled_repair::remove_leftovers(folder)?;
+        sled_repair::check_blobs(folder)?;
         let path = folder.join("db");
         let mut options = mode::options();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
         // After a failed sync, the page cache may show values that the disk does not have.
         drop_caches(folder)?;
-        set_aside_unusable(folder)?;
+        sled_repair::set_aside_unusable(folder)?;
         // sled would take an unreadable segment for a torn one, and overwrite it.
         sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
         // sled hangs if it cannot start a thread, so that error must show here.
@@ -201,51 +182,11 @@ impl SledLog {
         Ok(())
     }
 
-    /// Copies the values to a new file if the present one is far larger than they need. The cleaner
-    /// alone would not do: it needs writes, which a cluster with almost full disks rejects.
-    pub(super) fn shrink(self) -> Result<SledLog, Error> {
-        let file_bytes = self.file_bytes()?;
-        if file_bytes <= SWOLLEN_BYTES {
-            return Ok(self);
-        }
-        let values = self.values()?;
-        let bytes: usize = values.iter().map(|(_, value)| value.len()).sum();
-        // sled writes each value about three times, and reuses segments with a delay.
-        let needed = 4 * (bytes + SEGMENT_BYTES) as u64;
-        if file_bytes <= 2 * needed {
-            return Ok(self);
-        }
-        let folder = self.folder.clone();
-        let path = folder.join("db");
-        let name = path.display();
-        let file_mib = file_bytes >> 20;
-        if Space::of(&folder).is_some_and(|space| space.free < needed) {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "{name}: the file uses {file_mib} MiB, most of which is obsolete. To shrink it, \
-                 restart the node with at least {} MiB of free space",
-                needed.div_ceil(1 << 20)
-            );
-            return Ok(self);
-        }
-        tracing::info!(target: LOG_TARGET, "{name}: shrinking the file from {file_mib} MiB");
-        drop(self);
-        let rewritten = folder.join(REWRITTEN);
-        let changes = values.iter().map(|(number, value)| (*number, Some(&value[..])));
-        SledLog::open(&rewritten)?.change(changes)?;
-        // Both files hold the same values, and sled can open either without an index. It must never
-        // find the old index beside the new file, so the removal is durable before the rename.
-        for index in index_files(&folder)? {
-            fs::remove_file(&index).map_err(|error| Error::io(&index, error))?;
-        }
-        let io = |error| Error::io(&path, error);
-        sync::folder(&folder).map_err(io)?;
-        fs::rename(rewritten.join("db"), &path).map_err(io)?;
-        sync::folder(&folder).map_err(io)?;
-        SledLog::open(&folder)
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
     }
 
-    fn file_bytes(&self) -> Result<u64, Error> {
+    pub(super) fn file_bytes(&self) -> Result<u64, Error> {
         self.registration.file_bytes().map_err(|error| Error::io(&self.folder.join("db"), error))
     }
 
@@ -387,79 +328,6 @@ fn is_lock(error: &sled::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-/// The files that sled takes for its index, which it calls a snapshot.
-fn index_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
-    let io = |error| Error::io(folder, error);
-    let mut files = Vec::new();
-    for entry in fs::read_dir(folder).map_err(io)? {
-        let entry = entry.map_err(io)?;
-        if entry.file_name().as_encoded_bytes().starts_with(b"snap.") {
-            files.push(entry.path());
-        }
-    }
-    Ok(files)
-}
-
-fn remove_generating(folder: &Path) -> Result<(), Error> {
-    for path in index_files(folder)? {
-        if path.extension().is_some_and(|it| it == "generating") {
-            tracing::warn!(
-                target: LOG_TARGET,
-                file = %path.display(), "removing an incomplete storage engine snapshot"
-            );
-            fs::remove_file(&path).map_err(|error| Error::io(&path, error))?;
-        }
-    }
-    Ok(())
-}
-
-/// Removes what [`SledLog::shrink`] has left, whether it has finished or not.
-fn remove_rewritten(folder: &Path) -> Result<(), Error> {
-    let path = folder.join(REWRITTEN);
-    match fs::remove_dir_all(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(|error| Error::io(&path, error)),
-    }
-}
-
-/// Moves a damaged `conf`, a damaged index and files that only resemble an index out of sled's way.
-/// An intact index stays, because it lets sled notice that the end of `db` is lost.
-fn set_aside_unusable(folder: &Path) -> Result<(), Error> {
-    for path in index_files(folder)? {
-        let position = path.file_name().and_then(|name| name.to_str()?.strip_prefix("snap."));
-        let is_sleds =
-            position.is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok());
-        if !is_sleds || !has_checksum(&path, INDEX_TRAILER_BYTES)? {
-            set_aside(&path)?;
-        }
-    }
-    let conf = folder.join("conf");
-    if conf.exists() && !has_checksum(&conf, CONF_TRAILER_BYTES)? {
-        set_aside(&conf)?;
-    }
-    Ok(())
-}
-
-/// Whether a file has content, followed by a trailer that ends in the CRC-32 of that content.
-fn has_checksum(path: &Path, trailer_bytes: usize) -> Result<bool, Error> {
-    let bytes = fs::read(path).map_err(|error| Error::io(path, error))?;
-    let content = &bytes[..bytes.len().saturating_sub(trailer_bytes)];
-    Ok(!content.is_empty() && bytes.ends_with(&crc32fast::hash(content).to_le_bytes()))
-}
-
-fn set_aside(path: &Path) -> Result<(), Error> {
-    let mut name = OsString::from("unusable-");
-    name.extend(path.file_name());
-    tracing::warn!(
-        target: LOG_TARGET,
-        "{}: the file is corrupted or does not belong here; renaming it to {}. It holds no log \
-         records",
-        path.display(),
-        name.display()
-    );
-    fs::rename(path, path.with_file_name(name)).map_err(|error| Error::io(path, error))
-}
-
 /// Gives the mode of a store to the files that sled has created while it opened the log.
 fn set_modes(folder: &Path) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -468,23 +336,6 @@ fn set_modes(folder: &Path) {
             let _ = mode::set(&entry.path());
         }
     }
-}
-
-fn refuse_blobs(folder: &Path) -> Result<(), Error> {
-    let blobs = folder.join("blobs");
-    let entries = match fs::read_dir(&blobs) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(|error| Error::io(&blobs, error))?,
-    };
-    for entry in entries {
-        let entry = entry.map_err(|error| Error::io(&blobs, error))?;
-        // sled names its blobs by number and ignores other files, but panics on invalid UTF-8.
-        if entry.file_name().to_str().is_none_or(|name| name.parse::<i64>().is_ok()) {
-            let what = "found an unexpected blob file, so some log records may be incomplete";
-            return Err(Error::damaged(&entry.path(), what));
-        }
-    }
-    Ok(())
 }
 
 /// Syncs sled's files and evicts them from the page cache, so that reads come from the disk.

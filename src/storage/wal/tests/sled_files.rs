@@ -1,6 +1,8 @@
 //! Tests of the files in `log/`, which sled manages.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use super::{SEGMENT_BYTES, TestStore, copy_folder, flip, gone, slots, state};
@@ -76,6 +78,17 @@ fn stray_files_are_harmless() {
     }
 }
 
+/// Fails if a name that is not UTF-8 counts as a blob, or stays where sled would panic on it.
+#[test]
+fn a_stray_blob_with_an_invalid_name_is_moved_aside() {
+    let case = indexed();
+    fs::write(case.file("log/blobs").join(OsStr::from_bytes(b"caf\xe9")), "stray")
+        .expect("written");
+    assert_intact(&case);
+    let moved = case.file("log").join(OsStr::from_bytes(b"unusable-caf\xe9"));
+    assert_eq!(fs::read(moved).expect("moved"), b"stray");
+}
+
 fn file_mib(case: &TestStore) -> u64 {
     fs::metadata(case.file("log/db")).expect("there").len() >> 20
 }
@@ -119,6 +132,18 @@ fn a_swollen_file_shrinks_at_the_start() {
     assert!(file_mib(&case) <= 8, "{} MiB", file_mib(&case));
     assert!(!case.file("log/rewritten").exists());
     assert_eq!(case.open().expect("opens").load().expect("loads"), state(&slots(0..7)));
+}
+
+/// Fails if a failed rewrite keeps an intact store from opening, or is not tried again.
+#[test]
+fn a_store_opens_although_its_file_cannot_shrink() {
+    let case = swollen();
+    fs::write(case.file("log/rewritten"), "in the way of the directory").expect("written");
+    assert_intact(&case);
+    assert!(file_mib(&case) > 64);
+    fs::remove_file(case.file("log/rewritten")).expect("removed");
+    assert_intact(&case);
+    assert!(file_mib(&case) <= 8, "{} MiB", file_mib(&case));
 }
 
 /// Fails if the evidence in a corrupted log is destroyed by a rewrite.
