@@ -6,7 +6,7 @@
 //! same name share an entry only if they have had a member at the same address.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::identity::{Census, Choice};
 use super::inquiry::SharedInquiry;
 use super::router::Hint;
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{self, Cluster, Member};
 use crate::paxos::NodeId;
 use crate::wire::cluster_id::ClusterId;
 
@@ -28,6 +28,8 @@ pub(super) struct Directory(Arc<Mutex<Entry>>);
 struct Entry {
     identity: String,
     choice: Choice,
+    /// The id from [`expect_id`]. Unlike one that clients have chosen, it forbids a new store.
+    expected: Option<ClusterId>,
     /// The entry of new clients, once the choice has yielded. It lasts as long as this one.
     successor: Option<Directory>,
     /// The members whose addresses have made the choice.
@@ -69,6 +71,9 @@ pub(crate) fn current(cluster: &Cluster) -> Cluster {
 /// says so. The same holds for backups, joins and replacements. Open clients that have met another
 /// cluster keep to that one.
 ///
+/// An ID also means that the cluster exists, so [`open_or_format`](crate::Storage::open_or_format)
+/// no longer creates a store for it, and rejects the store of a different cluster.
+///
 /// ```
 /// # use indelible::{Cluster, client};
 /// let cluster = Cluster::from_addresses("room", &["127.0.0.1:7000".to_owned()])?;
@@ -86,8 +91,31 @@ pub fn expect_id(cluster: &Cluster, id: ClusterId) {
         }
         directory.with_choice(|choice| *choice = Choice::of_id(id));
     }
+    lock(&directory.0).expected = Some(id);
     // The id must hold even while no client is open.
     std::mem::forget(directory);
+}
+
+/// Returns the id that this process has passed to [`expect_id`] for the cluster.
+pub(crate) fn expected_id(cluster: &Cluster) -> Option<ClusterId> {
+    lock(&Directory::of(cluster).0).expected
+}
+
+impl Cluster {
+    /// Reads a cluster file. If the file has a `cluster_id`, this process expects that ID from now
+    /// on, as after [`expect_id`].
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or does not describe a cluster. The error is one line that names
+    /// the place and the cause.
+    pub fn read(path: &Path) -> Result<Cluster, cluster::Error> {
+        let (cluster, id) = Cluster::read_with_id(path)?;
+        if let Some(id) = id {
+            expect_id(&cluster, id.parse().expect("a file with an invalid ID is rejected"));
+        }
+        Ok(cluster)
+    }
 }
 
 /// Gives later clients of the cluster a new entry. Open clients keep theirs.
@@ -99,7 +127,7 @@ pub(crate) fn forget_cluster(cluster: &Cluster) {
 /// Keeps the cluster's directory entry alive until the process ends. Clients that reach no member
 /// reload the members from `file`.
 #[cfg(feature = "cli")]
-pub(crate) fn pin_members(cluster: &Cluster, file: Option<&std::path::Path>) {
+pub(crate) fn pin_members(cluster: &Cluster, file: Option<&Path>) {
     let directory = Directory::of(cluster);
     // A pipe can be read only once.
     lock(&directory.0).file = file.filter(|file| file.is_file()).map(PathBuf::from);

@@ -40,10 +40,8 @@ pub(crate) fn check_store(
     expected: Option<ClusterId>,
     source: &str,
 ) -> Result<(), Failure> {
-    // A store whose id is damaged may still hold the last copy of a write.
-    let stored = StoredId::read(folder, store).unwrap_or_default();
-    if let Some((own, expected)) = stored.id.settled().zip(expected)
-        && own != expected
+    if let Some(expected) = expected
+        && let Some(own) = StoredId::other_than(expected, folder, store)
     {
         let folder = folder.display();
         let line =

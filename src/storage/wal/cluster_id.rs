@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::error::Error;
 use super::sealed::SealedFile;
 use crate::paxos::{Incarnation, NodeId};
-use crate::wire::cluster_id::{Affiliation, IdState};
+use crate::wire::cluster_id::{Affiliation, ClusterId, IdState};
 use crate::wire::introduction::Stores;
 
 pub(super) const FILE_NAME: &str = "cluster-id";
@@ -49,6 +49,17 @@ impl StoredId {
         }
     }
 
+    /// Returns the settled id of the store, if that differs from `expected`.
+    pub(crate) fn other_than(
+        expected: ClusterId,
+        folder: &Path,
+        store: Incarnation,
+    ) -> Option<ClusterId> {
+        // A store whose id is damaged may still hold the last copy of a write.
+        let stored = StoredId::read(folder, store).unwrap_or_default();
+        stored.id.settled().filter(|own| *own != expected)
+    }
+
     /// Like [`StoredId::read`], for whichever store is in the folder. The store may be in use.
     #[cfg(feature = "cli")]
     pub(crate) fn of_store(folder: &Path) -> Result<StoredId, Error> {
@@ -67,7 +78,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::wire::cluster_id::ClusterId;
 
     /// Fails if a replacement has nothing in common with a cluster that has no id yet, or if it
     /// takes the lost store for evidence.

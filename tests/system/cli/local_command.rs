@@ -44,7 +44,7 @@ fn start(folder: &Path, port: u16, http: u16) -> Result<(Child, Vec<String>, Pri
     start_with(folder, &format!("indelible local room --port {port} --http 127.0.0.1:{http}"))
 }
 
-pub(super) fn start_with(
+pub(crate) fn start_with(
     folder: &Path,
     line: &str,
 ) -> Result<(Child, Vec<String>, Printed), Failed> {

@@ -14,7 +14,7 @@ mod extremes;
 mod first_steps;
 mod inspect;
 mod local_cluster;
-mod local_command;
+pub(crate) mod local_command;
 mod readme;
 mod slips;
 mod startup;

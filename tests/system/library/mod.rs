@@ -3,6 +3,7 @@
 
 mod admin_commands;
 mod bank;
+mod client_examples;
 pub(crate) mod kv;
 mod locks;
 mod manual;
@@ -20,6 +21,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         admin_commands::tests(),
         bank::tests(),
+        client_examples::tests(),
         kv::tests(),
         locks::tests(),
         manual::tests(),
