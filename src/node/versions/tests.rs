@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::node::testing::{TestCluster, request};
+use crate::paxos::{Incarnation, Timing};
 use crate::rsm::versions::testing::Counter;
+use crate::rsm::{Archive, Context};
 
 const ELECTION_MS: u64 = 100;
 
@@ -87,4 +89,46 @@ fn an_older_program_stops_at_the_activation() {
     cluster.start_knowing(2, 2);
     cluster.run(SETTLE_MS);
     assert_eq!(cluster.versions(), [2; 3]);
+}
+
+/// A service with this name, whose release knows version 2.
+struct Named(&'static str);
+
+impl StateMachine for Named {
+    fn service(&self) -> &'static str {
+        self.0
+    }
+
+    fn newest_version(&self) -> u32 {
+        2
+    }
+
+    fn apply(&mut self, _: &mut Context<'_>, _: &[u8]) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn query(&self, _: &[u8], _: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _: &[u8]) {}
+}
+
+/// Fails if a witness of a built-in service claims versions that its release does not know, or if
+/// any other witness holds a version back.
+#[test]
+fn only_a_witness_of_a_built_in_service_reports_its_version() {
+    let replica = Config::new(NodeId(2), Incarnation(1), 3, Timing::from_election(ELECTION_MS));
+    let mut witness = replica.clone();
+    witness.witnesses.insert(NodeId(2));
+    let any = u32::MAX;
+    for (service, newest) in [("all", 2), ("lock", 2), ("poll", 2), ("chat", any), ("bank", any)] {
+        let executor = Executor::new(Named(service));
+        assert_eq!(own(&witness, &executor).newest, newest, "{service}");
+        assert_eq!(own(&replica, &executor).newest, 2, "{service}");
+    }
 }

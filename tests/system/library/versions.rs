@@ -4,6 +4,7 @@ use std::error::Error;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use indelible::cluster::Service;
 use indelible::internals::tools::local::tied;
 use indelible::internals::wire::codec;
 use indelible::storage::wal;
@@ -12,10 +13,18 @@ use libtest_mimic::{Failed, Trial};
 use tokio::time::timeout;
 
 use super::for_own_service;
-use crate::support::{Child, Run, TIMEOUT, TestCluster, certificates, command, test, until};
+use crate::support::{
+    Child, Run, TIMEOUT, TestCluster, certificates, command, only, options, test, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![test("library::versions::a_service_is_upgraded_node_by_node", rolling_upgrade)]
+    vec![
+        test("library::versions::a_service_is_upgraded_node_by_node", rolling_upgrade),
+        test(
+            "library::versions::a_witness_suits_every_version_of_a_custom_service",
+            custom_witness,
+        ),
+    ]
 }
 
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("votes-node", |words| match run_node(words) {
@@ -172,5 +181,18 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     program(&restored, 0, 1)?.run_async().await?.fails(1, OUTDATED)?;
     let _node = start(&restored, 0, 2)?;
     assert_eq!(send(&Client::connect(restored.cluster()), "no", 1).await?, "102");
+    Ok(())
+}
+
+/// Fails if `indelible node`, which knows only version 1 of `chat`, holds back a custom service.
+async fn custom_witness() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(3), |mut cluster: Cluster| {
+        cluster.nodes[2].witness = true;
+        only(Service::Chat)(cluster)
+    })?;
+    cluster.restart(&[NodeId(2)]).await?;
+    let _replicas = [start(&cluster, 0, 2)?, start(&cluster, 1, 2)?];
+    wait_for_status(&cluster, "service version 2 is active").await?;
+    assert_eq!(send(&Client::connect(cluster.cluster()), "no", 1).await?, "1");
     Ok(())
 }
