@@ -213,7 +213,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Event, RecoveredFiles};
+    use crate::node::{Event, NodeInput, RecoveredFiles};
     use crate::paxos::testing::command;
     use crate::paxos::{Command, Config, Incarnation, NodeId, Timing};
     use crate::rsm::machine::Stateless;
@@ -225,7 +225,7 @@ mod tests {
         let config = Config::new(NodeId(0), Incarnation(1), 1, Timing::from_election(400));
         let node = Node::open(config, MemoryWal::default(), RecoveredFiles::default(), Stateless);
         let (mut node, mut network) = (node.expect("it opens"), Vec::new());
-        node.handle([Event::Tick { elapsed: 2000 }], &mut network).expect("no error");
+        node.handle([NodeInput::tick(2000)], &mut network).expect("no error");
         let before = node.persister.committed();
         let Command::Request(request) = command(1) else { unreachable!("a request") };
         let outputs = node.handle([Event::Request(request)], &mut network).expect("no error");

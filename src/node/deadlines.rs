@@ -52,7 +52,7 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
 
-    use crate::node::{Event, Node, RecoveredFiles};
+    use crate::node::{Event, Node, NodeInput, RecoveredFiles};
     use crate::paxos::doubles::SharedWal;
     use crate::paxos::{Config, Incarnation, NodeId, Request, Timing};
     use crate::rsm::{Archive, Context, StateMachine};
@@ -105,13 +105,13 @@ mod tests {
             if node.replica.tenure().is_some() {
                 return node;
             }
-            handle(&mut node, [Event::Tick { elapsed: 5 }]);
+            handle(&mut node, [NodeInput::tick(5)]);
         }
         panic!("nobody else could lead");
     }
 
-    fn handle(node: &mut Alone, events: impl IntoIterator<Item = Event>) {
-        node.handle(events, &mut Vec::new()).expect("memory takes all");
+    fn handle(node: &mut Alone, inputs: [impl Into<NodeInput>; 1]) {
+        node.handle(inputs, &mut Vec::new()).expect("memory takes all");
     }
 
     /// Sends a command that a client sent at `time_ms`, and that sets the deadline to `due`.
@@ -122,7 +122,7 @@ mod tests {
 
     fn clock(node: &mut Alone, times: &[u64]) -> Vec<u64> {
         for time_ms in times {
-            handle(node, [Event::Tick { elapsed: 5 }, Event::Clock(*time_ms)]);
+            handle(node, [NodeInput::Tick { elapsed: 5, clock_ms: *time_ms }]);
         }
         node.executor.machine().woken.clone()
     }
@@ -146,6 +146,7 @@ mod tests {
     #[test]
     fn time_in_the_log_does_not_go_back() {
         let mut node = leading(&SharedWal::default(), false);
+        clock(&mut node, &[5000]);
         set(&mut node, 1, 5000, 1000);
         assert_eq!(clock(&mut node, &[1001]), [5000]);
     }

@@ -52,8 +52,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
             Event::End(client) => actions.extend(self.admit_end(client, outputs)),
             Event::Leave(client) => actions.extend(self.admit_leave(client).map(Action::from)),
-            Event::Tick { elapsed } => self.tick(elapsed, actions, outputs)?,
-            Event::Clock(time_ms) => self.on_clock(time_ms),
+            Event::Tick { .. } => unreachable!("time passes only with a reading of the clock"),
             Event::Kept(slot, older) => self.on_snapshot_durable(slot, older, outputs)?,
             Event::Speaks(node, protocol) => self.on_protocol(node, protocol),
             Event::Reset(node) => actions.push(Input::Reset(node).into()),

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::compaction::PendingSnapshot;
 use crate::paxos::{ClientId, Difference, Envelope, Members, NodeId, Request, RequestNumber, Slot};
 use crate::rsm::SnapshotToken;
 use crate::wire::client::{self, Refusal};
@@ -43,19 +42,16 @@ pub enum Event {
     },
     /// The connection from a peer broke.
     Reset(NodeId),
-    /// Time passed.
+    /// Time passed. Only observers see this event, because a node also needs its clock.
     Tick {
         /// Milliseconds since the last tick.
         elapsed: u64,
     },
-    /// Reports the wall-clock time, in milliseconds since 1970. The node needs this event only
-    /// while the state machine has a deadline. The clock may be wrong, or go back.
-    Clock(u64),
     /// Fault injection: the leader leaves this number of slots empty, starting with the next one.
     Skip(u64),
     /// The leader fills the slots that [`Event::Skip`] left empty.
     Heal,
-    /// The [`PendingSnapshot`] at this slot is durable. The token identifies the previous snapshot.
+    /// The snapshot at this slot is durable. The token identifies the previous snapshot.
     Kept(Slot, Option<SnapshotToken>),
     /// A member has connected, and supports this protocol version.
     Speaks(NodeId, u16),
@@ -124,8 +120,6 @@ pub enum Output {
         /// The answer, or the reason of a refusal.
         result: Result<Bytes, Refusal>,
     },
-    /// A snapshot for the snapshot writer, which makes it durable and then reports [`Event::Kept`].
-    Draft(PendingSnapshot),
     /// A peer has another address than the cluster file says.
     Moved(NodeId, Bytes),
     /// This node has recovered from the loss of its store, and votes again.

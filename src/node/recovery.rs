@@ -454,7 +454,7 @@ mod tests {
             let timing = Timing::from_election(400);
             let config = Config::new(NodeId(0), Incarnation(1), members, timing);
             let mut node = Node::open(config, wal, snapshot_at(10), Stateless).expect("opens");
-            node.handle([], &mut Vec::new()).expect("no error");
+            node.handle(Vec::<crate::node::NodeInput>::new(), &mut Vec::new()).expect("no error");
             assert_eq!((node.replica.decided(), node.applied()), (Slot(decided), Slot(10)));
             let mut actions = Vec::new();
             node.on_transfer_message(NodeId(1), TransferMessage::WantOffer, &mut actions)

@@ -34,7 +34,7 @@ pub(crate) enum Step<W: Wal> {
 /// A fact that a driver passes to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeInput {
-    /// Any event but [`Event::Tick`] and [`Event::Clock`], which come as one [`NodeInput::Tick`].
+    /// Any event but [`Event::Tick`], which comes as a [`NodeInput::Tick`].
     Event(Event),
     /// Like [`Event::Request`] or [`Event::Post`], for a request that may begin a session.
     First(FirstRequest),
@@ -77,7 +77,7 @@ pub(crate) trait Host {
 /// The output of a node: all the work that a step leaves to the driver.
 #[must_use = "a node relies on all of this work"]
 pub(crate) struct Ready<W> {
-    /// The outputs for clients and the operator. None is an [`Output::Draft`].
+    /// The outputs for clients and the operator.
     pub(crate) outputs: Vec<Output>,
     /// The next commit. There is at most one at a time.
     pub(crate) commit: Option<Commit<W>>,
@@ -151,11 +151,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<(), Error<W::Error>> {
         match input {
-            NodeInput::Event(event) => {
-                let is_time = matches!(event, Event::Tick { .. } | Event::Clock(_));
-                assert!(!is_time, "time passes only together with a reading of the clock");
-                self.admit(event, actions, outputs)?;
-            }
+            NodeInput::Event(event) => self.admit(event, actions, outputs)?,
             NodeInput::First(first) => {
                 self.is_settled = false;
                 let request = self.executor.admit(first.request);
@@ -185,9 +181,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 }
 
-#[cfg(test)]
-pub(super) mod testing {
+/// Shorthands for the model checker and for tests, which wait for each commit.
+#[cfg(any(test, feature = "sim"))]
+mod blocking {
     use super::*;
+    use crate::node::{RecoveredFiles, Settings};
+    use crate::paxos::Config;
 
     /// A host with these connected clients.
     impl Host for &[ClientId] {
@@ -200,22 +199,51 @@ pub(super) mod testing {
         }
     }
 
-    /// Passes an input to a node that takes no snapshots, and runs its commits. Adds its messages
-    /// and its reports to `sent`.
-    pub(in crate::node) fn drive<W: Wal, M: StateMachine>(
-        node: &mut Node<W, M>,
-        input: impl Into<NodeInput>,
-        mut clients: &[ClientId],
-        sent: &mut Vec<Envelope>,
-    ) -> Result<Vec<Output>, Error<W::Error>> {
-        let mut outputs = Vec::new();
-        let mut next = Some(Step::Inputs(vec![input.into()]));
-        while let Some(step) = next {
-            let ready = node.step(step, sent, &mut clients)?;
-            outputs.extend(ready.outputs);
-            sent.extend(ready.reports);
-            next = ready.commit.map(|commit| Step::Committed(commit.run()));
+    impl NodeInput {
+        /// A tick for a node whose wall clock does not matter.
+        pub(crate) fn tick(elapsed: u64) -> NodeInput {
+            NodeInput::Tick { elapsed, clock_ms: 0 }
         }
-        Ok(outputs)
+    }
+
+    impl<W: Wal, M: StateMachine> Node<W, M> {
+        /// Opens a node with the default settings, and without a cluster id.
+        pub(crate) fn open(
+            config: Config,
+            wal: W,
+            files: RecoveredFiles,
+            machine: M,
+        ) -> Result<Node<W, M>, Error<W::Error>> {
+            Node::open_with(config, wal, files.into(), machine, Settings::new(0, None))
+        }
+
+        /// Steps the node with these inputs, and then with each of its commits. Returns the rest of
+        /// the work of all steps.
+        pub(crate) fn step_and_commit(
+            &mut self,
+            inputs: impl IntoIterator<Item = impl Into<NodeInput>>,
+            network: &mut impl Network,
+            mut clients: &[ClientId],
+        ) -> Result<Vec<Ready<W>>, Error<W::Error>> {
+            let mut work = Vec::new();
+            let mut next = Some(Step::Inputs(inputs.into_iter().map(Into::into).collect()));
+            while let Some(step) = next {
+                let mut ready = self.step(step, network, &mut clients)?;
+                next = ready.commit.take().map(|commit| Step::Committed(commit.run()));
+                work.push(ready);
+            }
+            Ok(work)
+        }
+
+        /// Like [`step_and_commit`](Node::step_and_commit), for a node that takes no snapshots and
+        /// whose reports are lost. Returns its outputs.
+        pub(crate) fn handle(
+            &mut self,
+            inputs: impl IntoIterator<Item = impl Into<NodeInput>>,
+            network: &mut impl Network,
+        ) -> Result<Vec<Output>, Error<W::Error>> {
+            let work = self.step_and_commit(inputs, network, &[])?;
+            Ok(work.into_iter().flat_map(|ready| ready.outputs).collect())
+        }
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::step::testing::drive;
 use super::{Event, Node, NodeInput, Output, RecoveredFiles, Settings};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
@@ -31,7 +30,6 @@ pub(super) struct TestCluster<M: StateMachine> {
     pub(super) errors: Option<Vec<String>>,
     /// The last reply of a leader.
     reply: Option<Bytes>,
-    is_adapter: [bool; 3],
     logs: [SharedWal; 3],
     election_ms: u64,
 }
@@ -71,13 +69,12 @@ impl<M: StateMachine> TestCluster<M> {
             has_stopped_clocks: false,
             errors: None,
             reply: None,
-            is_adapter: [false; 3],
             logs: Default::default(),
             election_ms,
         }
     }
 
-    /// Starts or restarts a node. Without settings, it runs behind the adapter.
+    /// Starts or restarts a node. Without settings, it gets the default ones.
     pub(super) fn start(&mut self, id: u16, machine: M, settings: Option<Settings>) {
         self.open(id, machine, RecoveredFiles::default(), settings);
     }
@@ -98,12 +95,8 @@ impl<M: StateMachine> TestCluster<M> {
         let timing = Timing::from_election(self.election_ms);
         let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
         let log = self.logs[usize::from(id)].clone();
-        self.is_adapter[usize::from(id)] = settings.is_none();
-        let opened = match settings {
-            Some(settings) => Node::open_with(config, log, files.into(), machine, settings),
-            None => Node::open(config, log, files, machine),
-        };
-        match opened {
+        let settings = settings.unwrap_or_else(|| Settings::new(self.now_ms, None));
+        match Node::open_with(config, log, files.into(), machine, settings) {
             Ok(node) => drop(self.nodes.insert(id, node)),
             Err(error) => self.on_error(id, error.to_string()),
         }
@@ -120,14 +113,15 @@ impl<M: StateMachine> TestCluster<M> {
     pub(super) fn handle(&mut self, id: u16, input: impl Into<NodeInput>) -> Vec<Output> {
         let Some(node) = self.nodes.get_mut(&id) else { return Vec::new() };
         let sent = &mut self.messages;
-        let is_adapter = self.is_adapter[usize::from(id)];
-        let outcome = match input.into() {
-            NodeInput::Event(event) if is_adapter => node.handle([event], sent),
-            NodeInput::Tick { elapsed, clock_ms } if is_adapter => {
-                node.handle([Event::Tick { elapsed }, Event::Clock(clock_ms)], sent)
+        let work = node.step_and_commit([input], sent, &self.clients[usize::from(id)]);
+        let outcome = work.map(|work| {
+            let mut outputs = Vec::new();
+            for ready in work {
+                sent.extend(ready.reports);
+                outputs.extend(ready.outputs);
             }
-            input => drive(node, input, &self.clients[usize::from(id)], sent),
-        };
+            outputs
+        });
         for output in outcome.iter().flatten() {
             if let Output::Reply { outcome: Outcome::Applied(reply), .. } = output
                 && node.replica.is_leading()

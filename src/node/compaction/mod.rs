@@ -32,8 +32,6 @@ mod witness_log;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::transfer::Offered;
 use crate::paxos::{AcceptorState, Command, Config, Input, NodeId, Replica, Retain, Slot};
 use crate::rsm::executor::CHECKPOINT_SLOTS;
@@ -50,17 +48,6 @@ pub(super) use spill::Spill;
 pub(crate) use spill::{SpillJob, replay_spilled};
 
 const CHUNK_BYTES: usize = 256 << 10;
-
-/// A snapshot that is not durable yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingSnapshot {
-    /// The first slot that the snapshot does not include.
-    pub slot: Slot,
-    /// The prefix of the archive that must be synced before the snapshot.
-    pub archive: Extent,
-    /// The encoded snapshot.
-    pub bytes: Bytes,
-}
 
 /// The settings for snapshots, trims, transfers, and state comparisons between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

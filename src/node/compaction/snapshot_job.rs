@@ -7,8 +7,6 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use bytes::Bytes;
-
 use crate::node::Event;
 use crate::node::snapshot_codec::Encoder;
 use crate::node::transfer::{Coverage, Offered, ReceivedSnapshot};
@@ -95,15 +93,6 @@ impl SnapshotJob {
         })?;
         self.offer(hash, bytes.clone());
         Ok(Event::Kept(self.slot(), SnapshotToken::of_older(&stored)))
-    }
-
-    /// Returns the whole snapshot, for a caller that stores it itself.
-    pub(in crate::node) fn run_in_memory(&self) -> Result<Bytes, ArchiveError> {
-        let mut bytes = Vec::new();
-        let hash = self.write(|_, write| write(&mut bytes).map_err(ArchiveError::of_snapshot))?;
-        let bytes = Bytes::from(bytes);
-        self.offer(hash, bytes.clone().into());
-        Ok(bytes)
     }
 
     /// Passes the snapshot's length and its writer to `store`. Returns the hash of the bytes.

@@ -36,7 +36,7 @@ impl Parts {
                 && self.compaction.on_due(&Command::Noop, config, Extent::default(), || 0)
             {
                 let job = SnapshotJob::own(self.executor.freeze());
-                job.run_in_memory().expect("in memory");
+                job.run(&mut crate::rsm::MemoryArchive::default(), || false).expect("in memory");
                 begun.push(job.slot().0);
                 self.compaction.begin_write(job);
             }

@@ -60,7 +60,7 @@ impl Checkpoints {
     }
 
     fn begin_hashing(&mut self, checkpoint: FrozenCheckpoint) {
-        // Only the driver of `Node::open_with` runs pending checkpoints, so any other executor
+        // Only the driver of a node runs pending checkpoints, so any other executor
         // hashes here. An error of the view becomes a panic, because `apply` cannot fail.
         if !self.defers_hashes {
             checkpoint.run().unwrap_or_else(|error| panic!("{error}"));

@@ -111,7 +111,7 @@ pub(crate) async fn then_hand_over(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Node, RecoveredFiles};
+    use crate::node::{Node, NodeInput, RecoveredFiles};
     use crate::paxos::{
         Config, Envelope, Incarnation, PreVoteAnswer, Record, Seal, Slot, Timing, Wal,
     };
@@ -134,7 +134,7 @@ mod tests {
         let seal = Seal { incarnation, known: Vec::new() };
         let yes = PreVoteAnswer { round: 1, yes: true, promised: None, decided: Slot(0), seal };
         let yes = Event::Message(Envelope { from: peer, to: me, message: yes.into() });
-        node.handle([Event::Tick { elapsed: 1000 }, yes], &mut Vec::new()).expect("no error");
+        node.handle([NodeInput::tick(1000), yes.into()], &mut Vec::new()).expect("no error");
         assert!(node.replica().is_campaigning());
 
         let (done, mut outcome) = oneshot::channel();

@@ -199,7 +199,7 @@ fn campaign(
     // A leader or candidate steps down in the first tick, and requests pre-votes in the second.
     for _ in 0..2 {
         if !node.replica().is_in_pre_vote() {
-            node.handle([Event::Tick { elapsed: LONG_TICKS }], wire)?;
+            node.handle([node::NodeInput::tick(LONG_TICKS)], wire)?;
         }
     }
     let mut asked = wire.sent.iter().filter_map(global_invariants::pre_vote_round);

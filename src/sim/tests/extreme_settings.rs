@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::node::{Event, Node, Output, Pace, RecoveredFiles};
+use crate::node::{self, Event, Node, NodeInput, Pace, RecoveredFiles};
 use crate::paxos::{
     ClientId, Config, Envelope, Incarnation, NodeId, Request, RequestNumber, Slot, Timing,
 };
-use crate::rsm::{Extent, MemoryArchive, SnapshotStore};
+use crate::rsm::MemoryArchive;
 use crate::sim::run::catch_panic;
 use crate::sim::world::state_machine::{Freezing, SimStateMachine};
 use crate::storage::wal::MemoryWal;
@@ -67,7 +67,7 @@ const BLOCKING: [(&str, Setter); 9] = [
 struct Member {
     node: Node<MemoryWal, SimStateMachine>,
     snapshots: MemoryArchive,
-    inbox: Vec<Event>,
+    inbox: Vec<NodeInput>,
 }
 
 impl Member {
@@ -76,19 +76,23 @@ impl Member {
         config.node = id;
         let files = RecoveredFiles { pace: settings.pace, ..RecoveredFiles::default() };
         let machine = SimStateMachine::new(Freezing::WithoutHash(settings.view_bytes));
-        let mut node = Node::open(config, MemoryWal::default(), files, machine).expect("it opens");
-        node.keep_log_within(settings.log_bytes);
+        let mut opening = node::Settings::new(0, None);
+        opening.log_bytes = Some(settings.log_bytes);
+        let node = Node::open_with(config, MemoryWal::default(), files.into(), machine, opening);
+        let node = node.expect("it opens");
         Member { node, snapshots: MemoryArchive::default(), inbox: Vec::new() }
     }
 
     /// Handles the waiting events, and returns the messages to send.
     fn turn(&mut self) -> Vec<Envelope> {
         let mut sent = Vec::new();
-        let outputs = self.node.handle(std::mem::take(&mut self.inbox), &mut sent);
-        for output in outputs.expect("the node goes on") {
-            if let Output::Draft(snapshot) = output {
-                let older = self.snapshots.keep(snapshot.slot, Extent::default(), &snapshot.bytes);
-                self.inbox.push(Event::Kept(snapshot.slot, older.expect("in memory")));
+        let work = self.node.step_and_commit(std::mem::take(&mut self.inbox), &mut sent, &[]);
+        for ready in work.expect("the node goes on") {
+            for job in ready.snapshots {
+                self.inbox.push(job.run(&mut self.snapshots, || false).expect("in memory").into());
+            }
+            if let Some(checkpoint) = ready.checkpoint {
+                checkpoint.run().expect("a view can be written");
             }
         }
         sent
@@ -105,8 +109,8 @@ fn run(settings: &Settings) -> u64 {
             break;
         }
         for member in &mut members {
-            member.inbox.push(Event::Tick { elapsed: TURN_TICKS });
-            member.inbox.extend(is_early.then(|| request(turn)));
+            member.inbox.push(NodeInput::tick(TURN_TICKS));
+            member.inbox.extend(is_early.then(|| request(turn).into()));
         }
         // The bound ends the exchange of a turn even if a timeout of one tick keeps it going.
         for at in (0..members.len()).cycle().take(40 * members.len()) {
@@ -115,7 +119,7 @@ fn run(settings: &Settings) -> u64 {
             }
             for envelope in members[at].turn() {
                 if !is_early || ![envelope.from, envelope.to].contains(&LATE) {
-                    members[usize::from(envelope.to.0)].inbox.push(Event::Message(envelope));
+                    members[usize::from(envelope.to.0)].inbox.push(Event::Message(envelope).into());
                 }
             }
         }

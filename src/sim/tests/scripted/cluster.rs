@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::node::{Event, Node, Output, RecoveredFiles};
+use crate::node::{Event, Node, NodeInput, Output, RecoveredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
     Change, ClientId, Command, Config, Envelope, Incarnation, MemberEntry, Message, NodeId, Record,
@@ -145,7 +145,11 @@ impl Cluster {
     }
 
     /// Gives a node these events in one turn. Its messages wait for the next exchange.
-    pub(super) fn handle(&mut self, machine: usize, events: impl IntoIterator<Item = Event>) {
+    pub(super) fn handle(
+        &mut self,
+        machine: usize,
+        events: impl IntoIterator<Item = impl Into<NodeInput>>,
+    ) {
         let Machine { node: running, outputs, .. } = &mut self.machines[machine];
         let Some(node) = running else { return };
         let (from, mut sent) = (node.replica().decided(), Vec::new());
@@ -187,7 +191,7 @@ impl Cluster {
         for _ in 0..ticks / STEP {
             self.now += STEP;
             for machine in group {
-                self.handle(*machine, [Event::Tick { elapsed: STEP }]);
+                self.handle(*machine, [NodeInput::Tick { elapsed: STEP, clock_ms: self.now }]);
             }
             self.exchange(group);
         }
