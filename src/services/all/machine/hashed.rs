@@ -6,6 +6,7 @@
 //! Version 4 hashes the items of a [`HashedMap`] with XXH3. The other functions here use FNV-1a in
 //! every version, because their results are stored to identify names and requests.
 
+use std::borrow::Borrow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -57,25 +58,37 @@ struct Sum<K> {
     total: u64,
     /// The hashes of the large items.
     large: BTreeMap<K, u64>,
+    /// The encoding of the item that was hashed last. It saves an allocation for each item.
+    encoded: Vec<u8>,
 }
 
-impl<K: Clone + Ord + Serialize> Sum<K> {
-    fn add(&mut self, key: &K, value: &impl Serialize) {
-        let encoded = codec::encode(&(key, value));
-        let hash = self.hash_item(&encoded);
+/// A form in which a map finds a key of type `K` without a copy, such as `str` for `String`.
+pub(super) trait Lookup<K>: Ord + Serialize + ToOwned<Owned = K> {}
+
+impl<K, Q: Ord + Serialize + ToOwned<Owned = K> + ?Sized> Lookup<K> for Q {}
+
+impl<K: Ord> Sum<K> {
+    fn add<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, value: &impl Serialize) {
+        let hash = self.hash_item(&(key, value));
         self.total = self.total.wrapping_add(hash);
-        if encoded.len() >= LARGE_ITEM_BYTES {
-            self.large.insert(key.clone(), hash);
+        if self.encoded.len() >= LARGE_ITEM_BYTES {
+            self.large.insert(key.to_owned(), hash);
         }
     }
 
-    fn subtract(&mut self, key: &K, value: &impl Serialize) {
+    fn subtract<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, value: &impl Serialize)
+    where
+        K: Borrow<Q>,
+    {
         let kept = self.large.remove(key);
-        let hash = kept.unwrap_or_else(|| self.hash_item(&codec::encode(&(key, value))));
+        let hash = kept.unwrap_or_else(|| self.hash_item(&(key, value)));
         self.total = self.total.wrapping_sub(hash);
     }
 
-    fn hash_item(&self, encoded: &[u8]) -> u64 {
+    fn hash_item(&mut self, item: &impl Serialize) -> u64 {
+        self.encoded.clear();
+        codec::encode_into(&mut self.encoded, item);
+        let encoded = &self.encoded;
         match self.function {
             HashFunction::Fnv => hash_of_encoded(encoded),
             HashFunction::Xxh3 => hash_using(HashFunction::Xxh3, encoded),
@@ -85,11 +98,25 @@ impl<K: Clone + Ord + Serialize> Sum<K> {
 
 impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
     pub(super) fn insert(&mut self, key: K, value: V) {
-        self.remove(&key);
+        self.replace(&key, value);
+    }
+
+    /// Stores a value, and returns the previous one. An existing row is overwritten in place.
+    pub(super) fn replace<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, value: V) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let row = self.map.get_mut(key);
         if let Some(sum) = self.sum.get_mut() {
-            sum.add(&key, &value);
+            if let Some(previous) = row.as_deref() {
+                sum.subtract(key, previous);
+            }
+            sum.add(key, &value);
         }
-        self.map.insert(key, value);
+        match row {
+            Some(row) => Some(std::mem::replace(row, value)),
+            None => self.map.insert(key.to_owned(), value),
+        }
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
@@ -114,7 +141,7 @@ impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
         let mut cached = self.sum.borrow_mut();
         cached.take_if(|sum| sum.function != function);
         let sum = cached.get_or_insert_with(|| {
-            let mut sum = Sum { function, total: 0, large: BTreeMap::new() };
+            let mut sum = Sum { function, total: 0, large: BTreeMap::new(), encoded: Vec::new() };
             self.map.iter().for_each(|(key, value)| sum.add(key, value));
             sum
         });

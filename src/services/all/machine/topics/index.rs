@@ -76,7 +76,7 @@ impl Index {
         } else if let Some((_, topic)) = Event::peek(entry) {
             let new = Track::empty(slot, before);
             let track = self.extended(self.topics.get(topic).copied().unwrap_or(new), slot, before);
-            self.topics.insert(topic.to_owned(), track);
+            self.topics.replace(topic, track);
         }
         if self.runs.count() > RUNS_MAX {
             self.runs.merge(RUNS_MAX / 5 * 4);

@@ -43,6 +43,10 @@ impl KeptEvents {
 
     /// Whether a name may make this entry the kept event of a topic.
     pub(super) fn has_room(&self, name: &Name, topic: &str, entry: &[u8]) -> bool {
+        // Most tables have room even without the replaced entry, which saves its lookup.
+        if self.bytes + entry.len() <= KEPT_BYTES_MAX {
+            return true;
+        }
         let replaced = self.get(topic).map_or(0, |kept| kept.entry.len());
         let added = entry.len().saturating_sub(replaced);
         // A register can be updated in a full table, unless it grows.
@@ -50,11 +54,12 @@ impl KeptEvents {
             || self.shares.has_room(name, Growth { used: self.bytes, added, limit: KEPT_BYTES_MAX })
     }
 
-    /// Adds the event of a topic that has no row.
+    /// Makes an event the kept one of its topic.
     pub(super) fn insert(&mut self, name: &Name, topic: &str, kept: Kept) {
         self.bytes += kept.entry.len();
-        self.shares.insert(topic.to_owned(), name, kept.entry.len());
-        self.events.insert(topic.to_owned(), kept);
+        self.shares.insert(topic, name, kept.entry.len());
+        let replaced = self.events.replace(topic, kept);
+        self.bytes -= replaced.map_or(0, |replaced| replaced.entry.len());
     }
 
     pub(super) fn remove(&mut self, topic: &String) {

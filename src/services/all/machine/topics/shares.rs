@@ -3,10 +3,12 @@
 //! Anybody may fill a table up to its limit. A reserve above the limit is open only to the names
 //! that stay within their share.
 
+use std::borrow::Borrow;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::super::hashed::{HashedMap, hash_bytes, hash_of};
+use super::super::hashed::{HashedMap, Lookup, hash_bytes, hash_of};
 use crate::rsm::HashFunction;
 use crate::services::all::Name;
 
@@ -25,7 +27,7 @@ pub(super) struct Shares<K> {
     sizes: HashedMap<u64, usize>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Row {
     /// The hash of the folded name.
     name: u64,
@@ -57,15 +59,28 @@ impl<K: Clone + Ord + Serialize> Shares<K> {
     }
 
     /// Counts a row for a name, in place of any row with this key.
-    pub(super) fn insert(&mut self, key: K, name: &Name, size: usize) {
-        self.remove(&key);
-        let name = hash_bytes(&name.folded);
-        self.sizes.insert(name, self.size_of(name) + size);
-        self.rows.insert(key, Row { name, size });
+    pub(super) fn insert<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, name: &Name, size: usize)
+    where
+        K: Borrow<Q>,
+    {
+        let row = Row { name: hash_bytes(&name.folded), size };
+        // A name often overwrites its own value with one of the same size.
+        if self.rows.get(key) == Some(&row) {
+            return;
+        }
+        self.sizes.insert(row.name, self.size_of(row.name) + size);
+        if let Some(replaced) = self.rows.replace(key, row) {
+            self.release(replaced);
+        }
     }
 
     pub(super) fn remove(&mut self, key: &K) {
-        let Some(Row { name, size }) = self.rows.remove(key) else { return };
+        if let Some(row) = self.rows.remove(key) {
+            self.release(row);
+        }
+    }
+
+    fn release(&mut self, Row { name, size }: Row) {
         match self.size_of(name) - size {
             0 => _ = self.sizes.remove(&name),
             rest => self.sizes.insert(name, rest),

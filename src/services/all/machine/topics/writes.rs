@@ -126,7 +126,7 @@ impl Topics {
         }
         let append = |this: &mut Topics, topic, data, origin| {
             let event = Event { time_ms: now_ms, topic, sender: by.name.shown.clone(), data };
-            this.append(context, &by.name, &event, origin).map(Some)
+            this.append(context, &by.name, &event, origin, last).map(Some)
         };
         let entry = match action {
             Action::Append(data) => append(self, topic, data, Origin::Append)?,
@@ -146,7 +146,7 @@ impl Topics {
         if let Some((producer, seq, content)) = sequence {
             self.producers.insert(producer, seq, content, at, room.expiry_clock.start_ms(now_ms));
             if is_new_producer && self.tables.is_active {
-                self.tables.producer_shares.insert(producer, &by.name, 1);
+                self.tables.producer_shares.insert(&producer, &by.name, 1);
             }
         }
         Ok((Reply::Said { slot: at, is_repeat: false }, entry))
@@ -173,18 +173,18 @@ impl Topics {
         Ok(Data { is_json, ..data })
     }
 
-    /// Makes an event the last one of its topic, if the tables have room. Returns its entry.
+    /// Makes an event follow its topic's `last` one, if the tables have room. Returns its entry.
     fn append(
         &mut self,
         context: &Context<'_>,
         name: &Name,
         event: &Event,
         origin: Origin,
+        last: Option<Slot>,
     ) -> Result<Bytes, Refusal> {
         let is_kept = origin != Origin::Append;
         let topic = &event.topic;
         let entry = event.encode();
-        let last = self.index.last(topic);
         let growth = Growth { used: self.index.topic_count(), added: 1, limit: TOPICS_MAX };
         if last.is_none() && !self.has_room(&self.tables.topic_shares, name, growth) {
             return Err(Refusal::TooManyTopics);
@@ -200,17 +200,18 @@ impl Topics {
             // A topic that retention has ended goes on without its beginning.
             None => {
                 self.index.begin_topic(topic, context.at, tables.ended.lost(topic));
-                tables.topic_shares.insert(topic.clone(), name, 1);
+                tables.topic_shares.insert(topic, name, 1);
             }
             // The kept copy was the only one, so the previous event is lost now.
             Some(last) if last < context.archive.first() => self.index.record_loss(topic, last),
             Some(_) => (),
         }
-        tables.kept.remove(topic);
         if is_kept {
             let previous_end = last.map_or(Slot(0), Slot::next);
             tables.kept.insert(name, topic, Kept { entry: entry.clone(), previous_end });
             self.marks.record(topic, origin, context.at, last, context.time_ms);
+        } else {
+            tables.kept.remove(topic);
         }
         Ok(if self.marks.is_active() { origin.add_to(entry) } else { entry })
     }
