@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Replica;
-use crate::paxos::ballot::NodeId;
+use crate::paxos::ballot::{Ballot, NodeId};
 use crate::paxos::durable::Effects;
 use crate::paxos::leader::Leadership;
 
@@ -27,6 +27,8 @@ pub struct Turn {
 pub(crate) struct Script {
     turn: Option<Turn>,
     must_step_down: bool,
+    /// The last ballot that an order has ended.
+    ended: Option<Ballot>,
     pub(super) must_persist: bool,
 }
 
@@ -69,6 +71,11 @@ impl Replica {
         self.script.must_step_down = true;
     }
 
+    /// Whether an order has ended this node's leadership in `ballot`.
+    pub(crate) fn was_ordered_to_end(&self, ballot: Ballot) -> bool {
+        self.script.ended == Some(ballot)
+    }
+
     /// Makes the next tick write the records that would otherwise wait for a timer.
     pub(crate) fn request_persist(&mut self) {
         self.script.must_persist = true;
@@ -88,6 +95,7 @@ impl Replica {
 
     pub(super) fn tick_script(&mut self, fx: &mut Effects) {
         if std::mem::take(&mut self.script.must_step_down) {
+            self.script.ended = self.leadership.ballot();
             self.step_down(fx);
         }
         if std::mem::take(&mut self.script.must_persist) {
