@@ -104,7 +104,9 @@ impl Election {
             Some(ballot) => {
                 // The owner of the promise may still lead. Its heartbeat needs time to arrive, or
                 // each restart could cause an election.
-                election.grace_until = now + config.timing.reach_ticks;
+                if !config.is_scripted {
+                    election.grace_until = now + config.timing.reach_ticks;
+                }
                 election.schedule_turn(
                     config,
                     Some(ballot.node),

@@ -127,6 +127,8 @@ impl Room {
                 self.settle(Goal::Quiet).await?;
                 self.persist_working().await?;
             }
+            // The followers can catch up meanwhile, because a restart takes nothing from them.
+            Command::Restart(_) if !self.has_armed_leader() => self.settle(Goal::Delivered).await?,
             Command::Restart(_) | Command::Skip(_) | Command::Experiment(_) => {
                 self.settle(Goal::Quiet).await?;
             }
