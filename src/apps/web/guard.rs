@@ -57,17 +57,22 @@ impl Guard {
     /// Like [`Guard::new`], but also accepts URLs as names and gateways. If `is_private`, the
     /// policy header does not list the other gateways.
     pub(crate) fn for_gateways(names: &[String], others: &[String], is_private: bool) -> Guard {
-        let socket = |other: &String| {
-            let scheme = if other.starts_with("https://") { "wss" } else { "ws" };
-            format!(" {scheme}://{}", authority_of(other))
+        // A page probes a gateway with a plain request before it opens another WebSocket.
+        let sources_of = |other: &String| {
+            let tls = if other.starts_with("https://") { "s" } else { "" };
+            let authority = authority_of(other);
+            format!(" ws{tls}://{authority} http{tls}://{authority}")
         };
         // A content security policy cannot list an IPv6 address.
         let is_unnamed = others.iter().any(|other| is_private || other.contains('['));
-        let sockets: String =
-            if is_unnamed { " ws: wss:".to_owned() } else { others.iter().map(socket).collect() };
+        let sources: String = if is_unnamed {
+            " ws: wss: http: https:".to_owned()
+        } else {
+            others.iter().map(sources_of).collect()
+        };
         let policy = format!(
             "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; \
-             connect-src 'self'{sockets}; base-uri 'none'; form-action 'none'; \
+             connect-src 'self'{sources}; base-uri 'none'; form-action 'none'; \
              frame-ancestors 'none'"
         );
         // Every character of a URL authority is valid in a header value.
@@ -274,7 +279,9 @@ mod tests {
             assert_eq!(refusal.is_none(), is_allowed, "{host} {origin:?}: {refusal:?}");
         }
         let policy = guard.policy.to_str().expect("text");
-        assert!(policy.contains("'self' ws://10.0.0.2:7080 ws://127.0.0.1:7090;"), "{policy}");
+        let sources = "'self' ws://10.0.0.2:7080 http://10.0.0.2:7080 \
+                       ws://127.0.0.1:7090 http://127.0.0.1:7090;";
+        assert!(policy.contains(sources), "{policy}");
     }
 
     /// Fails if a page behind TLS cannot fail over, or if a visitor without the join code learns
@@ -282,9 +289,10 @@ mod tests {
     #[test]
     fn the_policy_names_other_gateways_unless_the_room_is_private() {
         let others = ["https://b.example/chat/".to_owned()];
-        for (is_private, sockets) in
-            [(false, "'self' wss://b.example;"), (true, "'self' ws: wss:;")]
-        {
+        for (is_private, sockets) in [
+            (false, "'self' wss://b.example https://b.example;"),
+            (true, "'self' ws: wss: http: https:;"),
+        ] {
             let guard = Guard::for_gateways(&[], &others, is_private);
             assert!(guard.policy.to_str().is_ok_and(|policy| policy.contains(sockets)));
             assert_eq!(guard.origin_refusal("127.0.0.1:7080", "https://b.example"), None);

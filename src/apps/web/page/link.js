@@ -1,7 +1,7 @@
 // The connection: a socket to this gateway, or to another one if this one does not answer.
 
 /** The time without a message after which a gateway is gone; a living one sends one every 2 s. The
- * time doubles after each timeout, up to the second value, because the link may be very slow. */
+ * time doubles with each timeout of that gateway, up to the second value: the link may be very slow. */
 const SILENCE = [5000, 20_000];
 
 /** The first and the longest pause between two attempts. */
@@ -9,6 +9,11 @@ const PAUSE = [100, 5000];
 
 /** The age at which a connection resets the backoff. */
 const STABLE = 2000;
+
+/** The time after a failed socket during which a plain request precedes each attempt. Firefox delays
+ * a socket longer with each earlier failure, and forgets the failures after a minute. After this time,
+ * a socket is tried regardless, because a proxy may block only the plain request. */
+const PROBING = 75_000;
 
 /** The socket of the gateway that served the page, also under a sub-path. */
 const OWN = new URL("socket", location.origin + location.pathname).href;
@@ -19,33 +24,79 @@ function socketOf(other) {
   return `${page.replace(/\/$/, "")}/socket`;
 }
 
+/** Returns the record of a gateway. `failedAt` is the time at which a socket last failed to open. */
+const gatewayAt = address => ({ address, silence: SILENCE[0], failedAt: -Infinity });
+
+/** Sends a plain request to the address of a socket. Returns the status and the text of the
+ * response, or `null` if there is none. A response from a different origin has the status 0. */
+async function probe(address, signal) {
+  try {
+    // This POST carries the page's origin, as the request for a socket does.
+    const request = { method: "POST", mode: "no-cors", referrerPolicy: "origin", signal };
+    const response = await fetch(address, request);
+    const isText = response.headers.get("content-type")?.startsWith("text/plain");
+    return { status: response.status, text: isText ? (await response.text()).trim() : "" };
+  } catch {
+    return null;
+  }
+}
+
 export class Link {
   /** `on.open`, `on.message` and `on.lost` are called when these things happen. `on.refused` gets
    * the status and the text of the HTTP answer that explains failed attempts, or `null`. */
   constructor(on) {
     this.on = on;
-    this.gateways = [OWN];
-    this.at = 0;
+    this.gateways = [gatewayAt(OWN)];
+    this.gateway = this.gateways[0];
     this.attempts = 0;
-    this.silence = SILENCE[0];
+    /** Aborts the present attempt or connection. It is `null` during a pause. */
+    this.attempt = null;
     setInterval(() => {
-      if (!this.socket || performance.now() - this.heardAt < this.silence) return;
-      this.silence = Math.min(2 * this.silence, SILENCE[1]);
-      this.lose();
+      const { gateway } = this;
+      if (!this.attempt || performance.now() - this.heardAt < gateway.silence) return;
+      gateway.silence = Math.min(2 * gateway.silence, SILENCE[1]);
+      // A second attempt at a machine that is unplugged would cost another timeout.
+      this.retryAt(this.nextGateway());
     }, 1000);
   }
 
   /** Adds the addresses of other gateways. */
   learn(others) {
-    this.gateways = [...new Set([...this.gateways, ...others.map(socketOf)])];
+    for (const address of others.map(socketOf)) {
+      if (!this.gateways.some(it => it.address === address)) this.gateways.push(gatewayAt(address));
+    }
   }
 
   /** Opens a new connection, in place of the present one. */
   open() {
     this.close();
     this.isClosed = false;
+    this.attempt = new AbortController();
+    this.heardAt = performance.now();
+    if (this.heardAt - this.gateway.failedAt < PROBING) this.probeAndConnect();
+    else this.connect(() => this.lose());
+  }
+
+  /** Opens a socket only if the gateway responds to a plain request. */
+  async probeAndConnect() {
+    const { signal } = this.attempt;
+    const response = await probe(this.gateway.address, signal);
+    if (signal.aborted) return;
+    const fail = () => {
+      // A browser hides why a socket fails, so the response must explain it.
+      if (this.gateway.address === OWN) this.on.refused(response);
+      this.lose();
+    };
+    // A server error means that the gateway is full, or that it is down behind its proxy.
+    if (response && response.status < 500) this.connect(fail);
+    else fail();
+  }
+
+  /** Opens a socket. Calls `onFailure` if the socket closes before it has opened. */
+  connect(onFailure) {
+    const { gateway } = this;
     try {
-      this.socket = new WebSocket(this.gateways[this.at].replace(/^http/, "ws"));
+      this.socket = new WebSocket(gateway.address.replace(/^http/, "ws"));
     } catch {
       // A page with TLS must not connect to a gateway without it.
       this.lose();
@@ -53,12 +104,18 @@ export class Link {
     }
     const openedAt = performance.now();
     this.heardAt = openedAt;
-    this.socket.onopen = () => this.on.open();
-    this.socket.onclose = () => this.lose();
+    // The attempt counts as failed until the socket opens, which also covers a timeout.
+    gateway.failedAt = openedAt;
+    this.socket.onclose = onFailure;
+    this.socket.onopen = () => {
+      gateway.failedAt = -Infinity;
+      this.socket.onclose = () => this.lose();
+      this.on.open();
+    };
     this.socket.onmessage = ({ data }) => {
       this.heardAt = performance.now();
       if (this.heardAt - openedAt > STABLE) this.attempts = 0;
-      if (this.heardAt - openedAt > 2 * SILENCE[1]) this.silence = SILENCE[0];
+      if (this.heardAt - openedAt > 2 * SILENCE[1]) gateway.silence = SILENCE[0];
       this.on.message(JSON.parse(data));
     };
   }
@@ -68,33 +125,29 @@ export class Link {
     this.retry = setTimeout(() => this.open(), PAUSE[1] * (0.5 + Math.random() / 2));
   }
 
-  /** Gives the connection up, and tries the next gateway after a pause. */
+  /** Gives the connection up, and tries again after a pause. */
   lose() {
+    // The first attempt is for the same gateway: perhaps only the network was away.
+    this.retryAt(this.attempts === 0 ? this.gateway : this.nextGateway());
+  }
+
+  nextGateway() {
+    return this.gateways[(this.gateways.indexOf(this.gateway) + 1) % this.gateways.length];
+  }
+
+  retryAt(gateway) {
     this.drop();
     this.on.lost();
-    // The first attempt is for the same gateway: perhaps only the network was away.
-    if (this.attempts > 0) this.at = (this.at + 1) % this.gateways.length;
-    if (this.attempts > 0 && this.at === 0) this.diagnose();
+    this.gateway = gateway;
     const round = Math.floor(this.attempts / this.gateways.length);
     const pause = Math.min(PAUSE[0] * 2 ** round, PAUSE[1]) * (0.5 + Math.random() / 2);
     this.attempts += 1;
     this.retry = setTimeout(() => this.open(), pause);
   }
 
-  /** Repeats the request without a socket, because a browser hides why a socket was refused. A POST
-   * carries the page's origin, as the request for a socket does. */
-  async diagnose() {
-    try {
-      const signal = AbortSignal.timeout(SILENCE[1]);
-      const answer = await fetch(OWN, { method: "POST", referrerPolicy: "same-origin", signal });
-      const isText = answer.headers.get("content-type")?.startsWith("text/plain");
-      this.on.refused({ status: answer.status, text: isText ? (await answer.text()).trim() : "" });
-    } catch {
-      this.on.refused(null);
-    }
-  }
-
   drop() {
+    this.attempt?.abort();
+    this.attempt = null;
     const { socket } = this;
     if (!socket) return;
     this.socket = null;
@@ -104,7 +157,7 @@ export class Link {
 
   /** Tries again now, if the connection is lost. */
   hurry() {
-    if (!this.socket && !this.isClosed) this.open();
+    if (!this.attempt && !this.isClosed) this.open();
   }
 
   send(message) {
