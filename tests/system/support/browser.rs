@@ -1,26 +1,27 @@
-//! Chromium, driven through fantoccini with key presses and mouse clicks.
+//! A browser, driven through fantoccini with key presses and mouse clicks.
 //!
 //! Dropping a [`Browser`] ends the browser and its driver, also when a test fails.
 
 use std::fmt::Display;
-use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use axum::http::Method;
 use fantoccini::actions::{InputSource, KeyAction, KeyActions};
-use fantoccini::error::NewSessionError;
-use fantoccini::wd::{Capabilities, WebDriverCompatibleCommand};
+use fantoccini::error::{CmdError, ErrorStatus, NewSessionError};
+use fantoccini::wd::WebDriverCompatibleCommand;
 use fantoccini::{Client, ClientBuilder, Locator};
 use hyper_util::client::legacy::connect::HttpConnector;
-use indelible::internals::tools::local::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use url::{ParseError, Url};
 
-use super::need::BROWSER_FLAGS;
-use super::{BACKGROUND, Child, Run, TIMEOUT};
+use self::driver::Driver;
+pub(crate) use self::driver::Engine;
+use super::{BACKGROUND, TIMEOUT};
+
+mod driver;
 
 pub(crate) const TAB: char = '\u{e004}';
 pub(crate) const ENTER: char = '\u{e007}';
@@ -33,33 +34,32 @@ const DRIVER_TIMEOUT: Duration = Duration::from_secs(240);
 /// A running browser.
 pub(crate) struct Browser {
     client: Client,
-    _driver: Child,
-    _ports: Ports,
+    _driver: Driver,
 }
 
 impl Browser {
-    /// Starts a browser with an empty profile.
+    /// Starts Chromium with an empty profile.
     pub(crate) fn start() -> Result<Browser, Failed> {
-        Browser::with(&json!({}))
+        Browser::of(Engine::Chromium)
     }
 
-    /// Like [`Browser::start`], with these preferences in the profile. Names under `.example` lead
-    /// to the loopback address.
+    /// Starts a browser with an empty profile.
+    pub(crate) fn of(engine: Engine) -> Result<Browser, Failed> {
+        Browser::connect(Driver::start(engine)?)
+    }
+
+    /// Like [`Browser::start`], with these preferences in the profile.
     pub(crate) fn with(preferences: &Value) -> Result<Browser, Failed> {
-        let ports = Ports::reserve(1)?;
-        let address = format!("http://127.0.0.1:{}", ports.port(0));
-        let mut driver = Command::new("chromedriver");
-        driver.arg(format!("--port={}", ports.port(0))).stdout(Stdio::null()).stderr(Stdio::null());
-        let driver = driver.start()?;
-        let flags = BROWSER_FLAGS.map(|it| it.replace("=MAP ", "=MAP *.example 127.0.0.1, MAP "));
-        let flags = [&flags[..], &["--window-size=1280,900".to_owned()]].concat();
-        let options = json!({ "args": flags, "prefs": preferences });
+        let mut driver = Driver::start(Engine::Chromium)?;
+        driver.capabilities["goog:chromeOptions"]["prefs"] = preferences.clone();
+        Browser::connect(driver)
+    }
+
+    fn connect(driver: Driver) -> Result<Browser, Failed> {
+        let (address, mut wanted) = (driver.address(), driver.capabilities.clone());
         // By default, the driver gives up on a script after 30 seconds.
-        let timeouts = json!({ "script": DRIVER_TIMEOUT.as_secs() * 1000 });
-        let wanted = Capabilities::from_iter([
-            ("goog:chromeOptions".to_owned(), options),
-            ("timeouts".to_owned(), timeouts),
-        ]);
+        wanted["timeouts"] = json!({ "script": DRIVER_TIMEOUT.as_secs() * 1000 });
+        let wanted = serde_json::from_value(wanted)?;
         let connecting = async {
             let mut builder = ClientBuilder::new(HttpConnector::new());
             builder.capabilities(wanted);
@@ -69,12 +69,22 @@ impl Browser {
                     Err(NewSessionError::FailedC(_) | NewSessionError::Lost(_)) => {
                         tokio::time::sleep(Duration::from_millis(20)).await;
                     }
+                    // geckodriver waits only a minute for Firefox, and that limit has no setting.
+                    Err(NewSessionError::UnexpectedError(CmdError::Standard(error)))
+                        if error.error == ErrorStatus::Timeout => {}
                     connected => return connected,
                 }
             }
         };
         let client = wait(connecting)?;
-        Ok(Browser { client, _driver: driver, _ports: ports })
+        Ok(Browser { client, _driver: driver })
+    }
+
+    /// Resizes the window, and waits until the page has this width. The height includes the
+    /// toolbars. A window is at least 447 pixels wide in WebKit, and 500 in the other engines.
+    pub(crate) fn resize(&self, width: u32, height: u32) -> Result<(), Failed> {
+        wait(self.client.set_window_size(width, height))?;
+        self.wait_for(&format!("innerWidth === {width}"))
     }
 
     /// Opens an address in the present tab, and waits until the page is drawn. Chromium ignores
@@ -143,13 +153,29 @@ impl Browser {
     /// Clicks the first element of a selector with the mouse, as soon as that is possible.
     pub(crate) fn click(&self, selector: &str) -> Result<(), Failed> {
         let start = Instant::now();
-        let click = async || self.client.find(Locator::Css(selector)).await?.click().await;
-        while let Err(failed) = wait(click()) {
+        while let Err(failed) = self.click_once(selector) {
             if start.elapsed() > TIMEOUT {
                 let text = self.run("return document.body.innerText")?;
                 return Err(format!("cannot click {selector}: {failed:?}\n{text}").into());
             }
             sleep(Duration::from_millis(50));
+        }
+        Ok(())
+    }
+
+    /// Fails if the page discards the click, as it does on a control that has just appeared.
+    fn click_once(&self, selector: &str) -> Result<(), Failed> {
+        // A discarded click passes the window, but never reaches a later listener of the document.
+        self.run(
+            "window.isClickDiscarded = false;
+             const once = { capture: true, once: true };
+             window.addEventListener('click', () => { window.isClickDiscarded = true; }, once);
+             document.addEventListener('click', () => { window.isClickDiscarded = false; }, once)",
+        )?;
+        wait(async { self.client.find(Locator::Css(selector)).await?.click().await })?;
+        // The script can fail if the click has loaded a new page.
+        if self.run("return window.isClickDiscarded").is_ok_and(|it| it == json!(true)) {
+            return Err("the page discards the click".into());
         }
         Ok(())
     }

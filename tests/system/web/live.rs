@@ -41,16 +41,16 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// A running `demo live`. Dropping this value ends the process and its nodes.
-struct Live {
+pub(super) struct Live {
     process: Child,
-    address: String,
+    pub(super) address: String,
     data: TempDir,
     /// Holds the pipe open, because the process would exit at a write to a closed pipe.
     out: BufReader<ChildStdout>,
 }
 
 impl Live {
-    fn start() -> Result<Live, Failed> {
+    pub(super) fn start() -> Result<Live, Failed> {
         let data = data()?;
         let mut command = indelible("demo live --listen 127.0.0.1:0 --data");
         command.arg(data.path());
@@ -70,7 +70,7 @@ impl Live {
     }
 
     /// Ends the demonstration as Ctrl-C does, and checks that it leaves nothing behind.
-    async fn end(self) -> Result<(), Failed> {
+    pub(super) async fn end(self) -> Result<(), Failed> {
         self.process.stop(Signal::INT).await?;
         assert_eq!(fs::read_dir(self.data.path())?.count(), 0, "files stay");
         assert!(TcpStream::connect(&self.address).is_err(), "the port stays open");

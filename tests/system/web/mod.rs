@@ -1,5 +1,6 @@
 //! Tests of the web gateway and its pages, over WebSockets and in a browser.
 
+mod engines;
 pub(crate) mod gateway;
 mod live;
 pub(crate) mod pages;
@@ -8,6 +9,7 @@ mod replay;
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [gateway::tests(), live::tests(), pages::tests(), replay::tests()];
+    let parts =
+        [engines::tests(), gateway::tests(), live::tests(), pages::tests(), replay::tests()];
     parts.into_iter().flatten().collect()
 }
