@@ -14,7 +14,36 @@ use crate::wire::service_tag;
 /// The number of bytes that the page shows of a name or a text.
 const BYTES_MAX: usize = 48;
 
-/// Returns the function that describes the commands of a service.
+/// Returns the function that describes the commands of a service for a replay.
+///
+/// A replay is made to be shared. It omits the values of keys and registers, because a later
+/// command may replace or delete them.
+pub(crate) fn for_replay(spec: &ServiceSpec) -> TextOf {
+    if spec.name != ALL {
+        return of(spec);
+    }
+    |command| written_name(command).map(Description::from).or_else(|| of_all(command))
+}
+
+/// Names the key or the register whose value a command sets, if it sets one.
+fn written_name(command: &[u8]) -> Option<String> {
+    use topics::{Action, Command};
+    let command = service_tag::split_deadline(command).1;
+    if command.first() != Some(&service_tag::TOPIC) {
+        return None;
+    }
+    let (Command::Write(write) | Command::Key(write)) = Command::decode(command)? else {
+        return None;
+    };
+    let name = short(write.topic.as_bytes());
+    match write.action {
+        Action::Keep(_) => Some(format!("set register {name}")),
+        Action::Put(_) | Action::PutSameType(_) => Some(format!("put key {name}")),
+        Action::Append(_) | Action::Delete | Action::DeleteKey => None,
+    }
+}
+
+/// Returns the function that describes the commands of a service, including their values.
 pub(crate) fn of(spec: &ServiceSpec) -> TextOf {
     match spec.service {
         _ if spec.name == ALL => of_all,
@@ -193,6 +222,36 @@ mod tests {
         ];
         for (command, expected) in cases {
             assert_eq!(text(ALL, &command).as_deref(), Some(expected));
+        }
+    }
+
+    /// Fails if a replay shows the value of a key or a register, or omits that of an event.
+    #[test]
+    fn a_replay_omits_the_values_of_keys_and_registers() {
+        use topics::{Action, Command, Data, Write};
+        let data = || Data { is_json: false, bytes: "secret".into() };
+        let spec = table::named(ALL).expect("a service");
+        let cases = [
+            (Action::Put(data()), "put key db"),
+            (Action::PutSameType(data()), "put key db"),
+            (Action::Keep(data()), "set register db"),
+            (Action::Append(data()), "topic db: secret"),
+        ];
+        for (action, expected) in cases {
+            let write = Write {
+                by: all::Actor::new("ann", all::Proof::None),
+                topic: "db".to_owned(),
+                action,
+                once: None,
+                if_last: None,
+                fence: None,
+            };
+            for command in [Command::Write(write.clone()), Command::Key(write)] {
+                let text = |text_of: TextOf| text_of(&command.encode()).expect("a text").text;
+                assert_eq!(text(for_replay(spec)), expected);
+                // `inspect` shows the log as it is.
+                assert!(text(of(spec)).ends_with("secret"));
+            }
         }
     }
 }

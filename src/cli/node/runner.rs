@@ -259,7 +259,7 @@ impl<'a> Runner<'a> {
             .cut_links(args.script.cut_link.iter().copied().map(NodeId).collect())
             .reopen_log_file(Arc::clone(&self.reopen_log_file))
             .trace_at_once(args.trace_at_once || args.record_for_replay)
-            .trace_texts(args.record_for_replay.then(|| texts::of(service)))
+            .trace_texts(args.record_for_replay.then(|| texts::for_replay(service)))
             .meter(is_watched.then(|| self.monitor.meter.clone()))
             .listen(args.listen.clone())
             .dns_timeout(DNS_TIMEOUT);

@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("master::replay::a_long_run_keeps_its_failover", long_run),
         Trial::test("master::replay::a_step_down_and_a_fault_have_their_recorded_cause", causes),
         Trial::test("master::replay::local_writes_its_page_at_ctrl_c", local),
+        Trial::test("master::replay::the_values_of_keys_are_omitted", key_values),
     ]
 }
 
@@ -196,4 +197,24 @@ fn local() -> Result<(), Failed> {
     local.signal(Signal::INT)?;
     local.wait()?;
     Ok(())
+}
+
+/// Fails if the page shows the value of a replaced, deleted or present key, or lacks a key's name.
+fn key_values() -> Result<(), Failed> {
+    let folder = data()?;
+    let folder = folder.path();
+    let ports = Ports::reserve(1)?;
+    let line =
+        format!("local team --members 1 --service all --port {} --replay run.html", ports.port(0));
+    let mut local = indelible(&line).current_dir(folder).stdout(Stdio::piped()).start()?;
+    let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
+    while !lines.next().ok_or("it ended")??.starts_with("Ctrl-C") {}
+    for command in ["put db hunter1", "put db hunter2", "del db", "put mail hunter3 --type text"] {
+        indelible(&format!("kv {command} -f team")).current_dir(folder).run()?.success()?;
+    }
+    local.signal(Signal::INT)?;
+    assert!(local.wait()?.success());
+    let page = folder.join("run.html");
+    assert!(!fs::read_to_string(&page)?.contains("hunter"), "the page shows a value");
+    check_page(&page, &["put key db", "delete key db", "put key mail"])
 }
