@@ -80,7 +80,8 @@ pub(crate) struct ReplayArgs {
     #[arg(long, env = "INDELIBLE_REPLAY_TEXT", requires = "scene")]
     #[arg(conflicts_with_all = ["seed", "trace"])]
     text: bool,
-    /// Write the output to this file instead of standard output
+    /// Write the output to this file instead of standard output. An existing file is overwritten
+    /// only if it is a replay page
     #[arg(long, env = "INDELIBLE_REPLAY_TO", value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -94,14 +95,7 @@ impl RunPage {
         let failed = |error| Failure::file(path, &error);
         if path.exists() {
             // The name of the flag suggests an input, so the file may be the user's script.
-            if !is_replaceable(path).map_err(failed)? {
-                let line = format!(
-                    "--replay {}: cannot overwrite a file that is not a replay page. Pass the name \
-                     of the HTML file to write, such as run.html",
-                    path.display()
-                );
-                return Err(Failure::new(Status::Usage, line));
-            }
+            check_replaceable("--replay", path)?;
             File::options().append(true).open(path).map_err(failed)?;
         } else {
             File::create(path).and_then(|_| fs::remove_file(path)).map_err(failed)?;
@@ -180,6 +174,19 @@ fn first_difference(expected: &[u8], got: &[u8]) -> Option<String> {
     Some(text)
 }
 
+/// Fails unless the existing file that this flag names may be overwritten.
+fn check_replaceable(flag: &str, path: &Path) -> Result<(), Failure> {
+    if is_replaceable(path).map_err(|error| Failure::file(path, &error))? {
+        return Ok(());
+    }
+    let line = format!(
+        "{flag} {}: cannot overwrite a file that is not a replay page. Pass the name of a new \
+         file, such as run.html",
+        path.display()
+    );
+    Err(Failure::new(Status::Usage, line))
+}
+
 /// Whether a path is a regular file that is empty or holds one of our pages.
 fn is_replaceable(path: &Path) -> io::Result<bool> {
     if !path.is_file() {
@@ -211,6 +218,10 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
         };
         let line = format!("cannot write a web page to a terminal; pass --to FILE, or run `{way}`");
         return Err(Failure::new(Status::Usage, line));
+    }
+    // A device or a pipe, such as /dev/stdout, has no contents to lose.
+    if let Some(file) = args.to.as_deref().filter(|file| file.is_file()) {
+        check_replaceable("--to", file)?;
     }
     // Silence the panic hook. The page reports a failing run; an error reports a failing script.
     std::panic::set_hook(Box::new(|_| ()));

@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("master::replay::a_step_down_and_a_fault_have_their_recorded_cause", causes),
         Trial::test("master::replay::local_writes_its_page_at_ctrl_c", local),
         Trial::test("master::replay::the_values_of_keys_are_omitted", key_values),
+        Trial::test("master::replay::the_replay_command_overwrites_only_a_replay", output_file),
     ]
 }
 
@@ -217,4 +218,23 @@ fn key_values() -> Result<(), Failed> {
     let page = folder.join("run.html");
     assert!(!fs::read_to_string(&page)?.contains("hunter"), "the page shows a value");
     check_page(&page, &["put key db", "delete key db", "put key mail"])
+}
+
+/// Fails if `replay --to` destroys a user's file, or refuses a new file, a replay or a device.
+fn output_file() -> Result<(), Failed> {
+    let folder = data()?;
+    let scene = folder.path().join("mine");
+    fs::write(&scene, "cluster 1\n")?;
+    let run = |flags: &str| {
+        indelible(&format!("replay --scene mine {flags}")).current_dir(folder.path()).run()
+    };
+    for flags in ["--to mine", "--text --to mine"] {
+        run(flags)?
+            .fails(exit::USAGE, "--to mine: cannot overwrite a file that is not a replay")?;
+    }
+    assert_eq!(fs::read(&scene)?, b"cluster 1\n");
+    for flags in ["--to run.html", "--to run.html", "--to /dev/null"] {
+        run(flags)?.success()?;
+    }
+    check_page(&folder.path().join("run.html"), &["starts with an empty disk"])
 }
