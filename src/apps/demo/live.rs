@@ -1,12 +1,12 @@
 //! The live demo: a web page shows the disks and messages of five nodes, and injects faults.
 //!
 //! `links` decides which messages are dropped. `summary` describes the cluster in a sentence.
-//! `check` audits the disks, and `pre_votes` folds the repetitions of a pre-vote.
+//! `check` audits the disks, and `traces` records what the nodes do and how they exit.
 
 mod check;
 mod links;
-mod pre_votes;
 mod summary;
+mod traces;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,15 +24,12 @@ use super::trace_reader::TraceReader;
 use super::{Error, Options, harness};
 use crate::apps::master::termination_signal;
 use crate::apps::replay::recorder::{DOWN, Recorder};
-use crate::apps::replay::trace_file::Event;
-use crate::apps::replay::unsent;
 use crate::apps::web::button_key::ButtonKey;
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, EventKind, Feed, KeyEvent, NodeState, Press, State};
 use crate::apps::web::site;
 use crate::net::http;
-use crate::node::trace::annotation::{Annotation, Fault};
-use crate::node::trace::{Line, Sent, Written};
+use crate::node::trace::Sent;
 use crate::paxos::{NodeId, Slot};
 use crate::storage::wal::Store;
 use crate::text::shell;
@@ -43,7 +40,6 @@ use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::{self, LocalCluster};
 use crate::wire::client::Order;
 use links::Links;
-use pre_votes::PreVotes;
 
 const LOG_TARGET: &str = "indelible::demo::live";
 
@@ -57,7 +53,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay, in microseconds, after which an event is assumed to be in its trace file.
 const TRACE_DELAY_US: u64 = 5_000;
 
-/// Maximum moments per refresh, enough for an election. Above it, the page gets one summary.
+/// Maximum moments per refresh, enough for an election. Above it, the page gets one summary,
+/// unless that would hide a key event.
 const MOMENTS_MAX: usize = 500;
 
 /// Maximum write buffer per browser tab. The first message to a tab holds the whole recording.
@@ -80,7 +77,10 @@ struct Live<'o> {
     /// The nodes whose disks were wiped, and that do not vote again yet.
     wiped: BTreeSet<NodeId>,
     links: Links,
-    pre_votes: PreVotes,
+    /// The time up to which the events of all traces are recorded.
+    recorded_us: u64,
+    /// The step of the newest key event.
+    key_step: u64,
     /// The leader that was ordered to kill itself at its next proposal, and the messages that it
     /// has not sent because of that.
     bomb: Option<(NodeId, Vec<Sent>)>,
@@ -205,7 +205,8 @@ impl<'o> Live<'o> {
             crashed: BTreeSet::new(),
             wiped: BTreeSet::new(),
             links: Links::default(),
-            pre_votes: PreVotes::default(),
+            recorded_us: 0,
+            key_step: 0,
             bomb: None,
             awaited: None,
             has_missed_leader: false,
@@ -240,7 +241,9 @@ impl<'o> Live<'o> {
         if Store::exists(&self.cluster.store(node)) {
             self.cluster.start(node)?;
         } else {
+            self.read_traces(now_us());
             self.cluster.replace(node)?;
+            self.recorder.start_empty(self.recorded_us, node);
         }
         self.up.insert(node);
         self.links.on_start(node);
@@ -295,37 +298,45 @@ impl<'o> Live<'o> {
             }
             Press::Rate(rate) => self.set_rate(rate.min(1000)),
             Press::SendOne => self.send_one(),
-            Press::Check => {
-                self.kill(&all);
-                self.check();
-                self.start_all()?;
-            }
+            Press::Check => self.check()?,
         }
         self.show_state();
         Ok(())
     }
 
-    /// Kills the nodes simultaneously, and records their remaining trace events before the kill.
     fn kill(&mut self, nodes: &[NodeId]) {
-        let nodes: Vec<NodeId> = nodes.iter().copied().filter(|it| self.up.contains(it)).collect();
-        if nodes.is_empty() {
-            return;
+        let killed = self.kill_processes(nodes);
+        if !killed.is_empty() {
+            self.recorder.kill(self.recorded_us, &killed, "You killed");
+            self.add_key_event(
+                EventKind::Fault,
+                format!("You killed {}.", harness::names(&killed)),
+            );
         }
-        self.cluster.kill_all(&nodes);
+    }
+
+    /// Kills the running ones of these nodes simultaneously, and returns them. Records all events
+    /// before their deaths, but none of the peers' reactions.
+    fn kill_processes(&mut self, nodes: &[NodeId]) -> Vec<NodeId> {
+        // Some of the nodes may have exited by themselves.
         self.read_traces(now_us());
-        self.recorder.kill(now_us(), &nodes, "You killed");
-        self.add_key_event(EventKind::Fault, format!("You killed {}.", harness::names(&nodes)));
+        let nodes: Vec<NodeId> = nodes.iter().copied().filter(|it| self.up.contains(it)).collect();
+        self.cluster.kill_all(&nodes);
+        self.read_files();
+        if let Some(us) = nodes.iter().map(|node| self.exit_us(*node)).max() {
+            self.record_events(us);
+        }
         nodes.iter().for_each(|node| self.mark_down(*node));
+        nodes
     }
 
     /// Kills a node if it runs, removes its store, and starts it again.
     fn wipe(&mut self, node: NodeId) -> Result<(), Error> {
+        self.kill_processes(&[node]);
         self.cluster.wipe(node)?;
-        self.read_traces(now_us());
         let sentence = format!("You wiped the disk of node {}.", node.0);
-        self.recorder.wipe(now_us(), node, sentence.clone());
+        self.recorder.wipe(self.recorded_us, node, sentence.clone());
         self.add_key_event(EventKind::Fault, sentence);
-        self.mark_down(node);
         self.wiped.insert(node);
         self.start(node)
     }
@@ -392,15 +403,19 @@ impl<'o> Live<'o> {
         None
     }
 
-    /// Audits the stores of the killed nodes, and shows the result on the page.
-    fn check(&mut self) {
+    /// Kills all nodes, audits their stores, shows the result, and starts them again.
+    fn check(&mut self) -> Result<(), Error> {
+        let killed = self.kill_processes(&harness::replicas(&self.cluster));
+        self.recorder.kill(self.recorded_us, &killed, "The disk check kills");
+        // Their restarts belong to the check, and would push other events off the list.
+        self.crashed.retain(|node| !killed.contains(node));
         self.show_state();
         let acknowledged = self.storm.acknowledgements();
-        match check::run(&self.options.program, &self.cluster, &acknowledged) {
-            Ok((headline, details)) => self.feed.prove(&headline, &details),
-            Err(Error::Refuted(why)) => self.feed.prove("The check failed.", &why),
-            Err(error) => self.feed.prove("The check failed.", &error.to_string()),
-        }
+        let report = check::run(&self.options.program, &self.cluster, &acknowledged);
+        let sentence = format!("You checked the disks. {}", report.result);
+        self.announce(fault_or_recovery(report.is_bad), sentence);
+        self.feed.prove(&report.headline(), &report.details);
+        self.start_all()
     }
 
     fn caption(&mut self, sentence: String) {
@@ -416,103 +431,14 @@ impl<'o> Live<'o> {
 
     /// Lists a key event that leads to the newest step.
     fn add_key_event(&mut self, kind: EventKind, text: String) {
-        self.pre_votes = PreVotes::default();
-        self.feed.add_key_event(KeyEvent { t: self.recorder.last_step(), kind, text });
-    }
-
-    /// Lists a key event if this trace line completes the recovery of a node.
-    fn record_recovery(&mut self, node: NodeId, line: &Line) {
-        let what = match line {
-            Line::Started(_) if self.crashed.contains(&node) && !self.wiped.contains(&node) => {
-                "recovered from its disk"
-            }
-            Line::Recorded(_, Written::Imported { .. }) if self.wiped.contains(&node) => {
-                "recovered from its peers"
-            }
-            _ => return,
-        };
-        self.crashed.remove(&node);
-        self.wiped.remove(&node);
-        self.add_key_event(EventKind::Recovery, format!("Node {} {what}.", node.0));
-    }
-
-    /// Passes the trace events of all nodes up to `until_us` to the recorder, in time order.
-    fn read_traces(&mut self, until_us: u64) {
-        let mut events = Vec::new();
-        for (node, trace) in (0..).map(NodeId).zip(&mut self.traces) {
-            if let Err(error) = trace.read() {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    "stopped reading node {}'s trace file: {error}", node.0
-                );
-                *trace = TraceReader::new(trace.path().with_extension("ended"), false);
-            }
-            while let Some((us, event)) = trace.events.pop_front_if(|(us, _)| *us <= until_us) {
-                events.push((us, node, event));
-            }
-        }
-        events.sort_by_key(|(us, _, _)| *us);
-        for (us, node, event) in events {
-            let was_leader = self.recorder.leader() == Some(node);
-            match event {
-                Event::Line(line, _) if self.pre_votes.is_repetition(node, &line) => {
-                    if let Some(sentence) = self.pre_votes.take_sentence() {
-                        self.recorder.add_sentence(us, sentence);
-                    }
-                }
-                Event::Line(Line::Lost(sent), _) if self.is_stopped_by_bomb(node, &sent) => {
-                    if let Some((_, stopped)) = &mut self.bomb {
-                        stopped.push(sent);
-                    }
-                }
-                Event::Line(line, details) => {
-                    self.recorder.record_detailed(us, node, &line, details.as_ref());
-                    self.record_recovery(node, &line);
-                }
-                // A node gets the settings of all its links again and again. Only a cut is news.
-                Event::Annotation(Annotation::Fault(Fault::LinkLoss { to, percent }))
-                    if self.recorder.cut_from(node).contains(&to) == (percent == 100) => {}
-                Event::Annotation(it) => self.recorder.record_annotation(us, node, &it),
-            }
-            if !was_leader && self.recorder.leader() == Some(node) {
-                self.has_missed_leader = false;
-                self.add_key_event(
-                    EventKind::Election,
-                    format!("Node {} was elected leader.", node.0),
-                );
-            }
-        }
-    }
-
-    /// Whether a message that the trace calls lost has never left the node, because of its death.
-    fn is_stopped_by_bomb(&self, node: NodeId, sent: &Sent) -> bool {
-        self.bomb.as_ref().is_some_and(|(target, _)| *target == node)
-            && matches!(&*sent.kind, "Prepare" | "Accept")
-            && !self.links.are_cut(node)
+        self.key_step = self.recorder.last_step();
+        self.feed.add_key_event(KeyEvent { t: self.key_step, kind, text });
     }
 
     /// Sends the events since the last refresh to the page.
     async fn refresh(&mut self) {
         let until_us = now_us() - TRACE_DELAY_US;
         self.read_traces(until_us);
-        for node in self.up.clone() {
-            if let Some(status) = self.cluster.ended(node) {
-                self.read_traces(now_us());
-                let log = self.cluster.log(node);
-                let last = log.lines().last().unwrap_or_default();
-                let last = last.trim_start_matches("indelible: ");
-                let sentence = match (status.code(), self.bomb.take_if(|(it, _)| *it == node)) {
-                    (None, Some((_, stopped))) => {
-                        format!("Node {} is killed mid-write.{}", node.0, unsent(&stopped))
-                    }
-                    (Some(code), _) => format!("Node {} exited with status {code}: {last}", node.0),
-                    (None, None) => format!("Node {} was killed by a signal.", node.0),
-                };
-                self.recorder.end(now_us(), &[node], sentence.clone());
-                self.add_key_event(EventKind::Fault, sentence);
-                self.mark_down(node);
-            }
-        }
         if self.awaited.take_if(|count| self.storm.acknowledged() >= *count).is_some() {
             // The page leaves slow motion when it reaches this exact caption.
             self.caption("Your message is decided and acknowledged.".to_owned());
@@ -521,7 +447,9 @@ impl<'o> Live<'o> {
         let mut moments = self.recorder.take(until_us);
         let (before, decided_before) = self.last_refresh;
         let decided = self.recorder.decided();
-        if moments.len() > MOMENTS_MAX {
+        // A summary also replaces the steps that are still open.
+        let has_key_event = moments.first().is_some_and(|first| first.t <= self.key_step);
+        if moments.len() > MOMENTS_MAX && !has_key_event {
             let rate = decided.since(decided_before) as f64 / before.elapsed().as_secs_f64();
             let text = format!(
                 "The cluster is deciding {rate:.0} slots per second, too many to show \

@@ -1,4 +1,5 @@
-//! Records a run of the master in a journal: each command in words, and why each server ended.
+//! Records a run of the master in a journal: each command in words, why each server ended, and what
+//! happened to its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
@@ -8,7 +9,9 @@ use rustix::process::Signal;
 use super::parse::{Command, DiskFault, Experiment};
 use super::room::{Outcome, Room};
 use crate::paxos::NodeId;
-use crate::tools::local::journal::{Cause, Journal, ScriptLine, shortened};
+use crate::storage::wal::Contents;
+use crate::tools::local::LocalCluster;
+use crate::tools::local::journal::{Cause, DiskEvent, Journal, ScriptLine, exit_error, shortened};
 
 /// The number of bytes of a command or a printed line that the journal keeps.
 const LINE_BYTES_MAX: usize = 120;
@@ -26,6 +29,7 @@ pub(super) struct Recorder<'j> {
 
 impl<'j> Recorder<'j> {
     pub(super) fn new(journal: &'j mut Journal) -> Recorder<'j> {
+        journal.has_all_exits = true;
         Recorder { journal, causes: BTreeMap::new(), ended: BTreeSet::new() }
     }
 
@@ -69,6 +73,18 @@ impl<'j> Recorder<'j> {
             }
             (Command::Experiment(Experiment::Fault(DiskFault::CutPower, nodes)), Outcome::Done) => {
                 nodes.iter().for_each(|node| expect_kill(*node, Cause::PowerCut { step }));
+                self.record_power_failure(&room.cluster, nodes);
+            }
+            (Command::Experiment(Experiment::Fault(DiskFault::Stall, nodes)), Outcome::Done) => {
+                nodes.iter().for_each(|node| self.journal.record_disk(*node, DiskEvent::Stalls));
+            }
+            (
+                Command::Experiment(Experiment::Fault(DiskFault::IgnoreFsync, nodes)),
+                Outcome::Done,
+            ) => {
+                for node in nodes {
+                    self.journal.record_disk(*node, DiskEvent::IgnoresFsync);
+                }
             }
             (Command::Bomb(fuse), Outcome::Ordered(leader)) => {
                 expect_kill(*leader, Cause::Bomb { step });
@@ -87,6 +103,20 @@ impl<'j> Recorder<'j> {
         }
     }
 
+    /// Adds a step with the logs that a power failure has left. The traces cannot show them: a
+    /// node does not know what its disk loses.
+    fn record_power_failure(&mut self, cluster: &LocalCluster, nodes: &[NodeId]) {
+        let read = |node: &NodeId| match Contents::read(&cluster.store(*node)) {
+            Ok(contents) => (*node, Ok(Box::new(contents.state()))),
+            Err(error) => (*node, Err(error.to_string())),
+        };
+        let logs: Vec<_> = nodes.iter().map(read).collect();
+        self.journal.record_step(None, String::new());
+        for (node, log) in logs {
+            self.journal.record_disk(node, DiskEvent::PowerFailed(log));
+        }
+    }
+
     /// Records the end of the run. `why` begins the sentence.
     pub(super) fn record_end(mut self, room: Option<&mut Room>, why: &str) {
         self.record_exits(room);
@@ -102,7 +132,9 @@ impl<'j> Recorder<'j> {
             {
                 let cause = match self.causes.remove(&process) {
                     Some(cause) if status.signal() == Some(Signal::KILL.as_raw()) => cause,
-                    _ if room.has_refused(node) => Cause::LostData,
+                    _ if room.has_refused(node) => {
+                        Cause::LostData { error: exit_error(&room.cluster.log(node)).to_owned() }
+                    }
                     _ => Cause::Other(status),
                 };
                 self.journal.record_exit(node, cause);

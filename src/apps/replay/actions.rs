@@ -31,7 +31,7 @@ pub(super) enum Action {
 }
 
 /// The parts of a message that the page shows.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct MessageSummary {
     /// See [`Message::kind`]. A trace of another release may have other kinds.
     pub(super) kind: Cow<'static, str>,

@@ -136,7 +136,7 @@ impl Folding {
     /// Shows the present stretch of routine: its fold, if it has one, and its last rounds.
     fn show_routine(&mut self) {
         if let Some(fold) = self.fold.take() {
-            self.shown.recording.add(&fold.into_step(&self.state));
+            self.shown.recording.add(&fold.into_step(&self.state), &[]);
         }
         for round in mem::take(&mut self.routine) {
             self.show(&round.moments);
@@ -145,7 +145,7 @@ impl Folding {
 
     fn show(&mut self, moments: &[Moment]) {
         self.state.apply(moments);
-        self.shown.recording.add(moments);
+        self.shown.recording.add(moments, &[]);
         let commands = moments.iter().filter(|moment| matches!(moment.what, What::Note(_)));
         self.shown.commands.extend(commands.map(|moment| moment.t));
     }
@@ -166,9 +166,11 @@ impl Round {
     fn add(&mut self, step: &[Moment]) {
         for Moment { n: node, what, .. } in step {
             match what {
-                What::Started(_) | What::Killed {} | What::Role("leads" | "campaigns") => {
-                    self.is_notable = true;
-                }
+                What::Started(_)
+                | What::Killed {}
+                | What::Found(_)
+                | What::Faults(_)
+                | What::Role("leads" | "campaigns") => self.is_notable = true,
                 What::Decided(_) => self.has_decision = true,
                 What::Sent(sent) => _ = self.in_flight.insert(sent.id),
                 What::Got(id) | What::Lost(id) => _ = self.in_flight.remove(id),

@@ -3,7 +3,8 @@
 //! A parent notices the death of a node late, often after the next leader is elected. A trace that
 //! is written at once ends with the node's last action, so the page shows the death there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
@@ -11,18 +12,20 @@ use rustix::process::Signal;
 
 use super::folding::{Folding, ShownSteps};
 use super::hidden::HiddenTexts;
-use super::overview::{Finding, Overview, When};
+use super::moment::DiskFault;
+use super::overview::{Ending, Finding, Overview, When};
 use super::recorder::{DOWN, Recorder};
 use super::trace_file::{Event, TraceFile};
 use super::traces::Error;
 use super::{narration, texts};
-use crate::node::trace::annotation::{Annotation, Details};
+use crate::node::trace::annotation::{self, Annotation, Details, Value};
 use crate::node::trace::{Line, Sent, Written};
-use crate::paxos::NodeId;
-use crate::tools::local::journal::{Cause, Journal, Step};
+use crate::paxos::{AcceptorState, NodeId, Slot};
+use crate::services::table;
+use crate::tools::local::journal::{Cause, DiskEvent, Journal, Step};
 
-/// A node counts as stopped if its trace ends this long before another trace. A running node traces
-/// a heartbeat every 50 ms.
+/// A process that no parent watches counts as stopped if its trace ends this long before another
+/// trace. A running node traces a heartbeat every 50 ms.
 const SILENCE_TIMEOUT_US: u64 = 300_000;
 
 /// The same for a run with a journal, which has the exits of all nodes but those started by hand.
@@ -49,6 +52,10 @@ struct Merge {
     journal: Journal,
     /// The number of the journal's steps that are recorded.
     steps: usize,
+    /// The nodes that have started at least once.
+    started: BTreeSet<NodeId>,
+    /// The nodes whose last process has refused to run, each with its error.
+    refusals: BTreeMap<NodeId, String>,
     /// The number of the last recorded line of the script.
     script_line: Option<usize>,
     /// The last process of each node, until its exit is recorded.
@@ -59,6 +66,8 @@ struct Merge {
 struct Process {
     /// The cause of the process's end, if the journal has one.
     cause: Option<Cause>,
+    /// Whether the parent would have noticed an exit. If so, silence means a stall, not a death.
+    is_watched: bool,
     /// The messages that a time bomb has stopped.
     unsent: Vec<Sent>,
     /// The time of the exit, known once the process's last event is recorded.
@@ -85,6 +94,8 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
         recorder: Recorder::new(&roles),
         journal,
         steps: 0,
+        started: BTreeSet::new(),
+        refusals: BTreeMap::new(),
         script_line: None,
         processes: BTreeMap::new(),
     };
@@ -99,12 +110,19 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
         merge.folding.add(&merge.recorder.take(us));
     }
     merge.record_journal(u64::MAX);
-    let Merge { mut folding, mut overview, mut recorder, .. } = merge;
+    let Merge { mut folding, mut overview, mut recorder, refusals, .. } = merge;
     folding.add(&recorder.take(u64::MAX));
     overview.explain_all();
     let running = recorder.running();
     let has_cut_links = running.iter().any(|node| !recorder.cut_from(*node).is_empty());
-    let outcome = overview.outcome(&running, recorder.leader(), has_cut_links);
+    let outcome = overview.outcome(&Ending {
+        running,
+        leader: recorder.leader(),
+        has_cut_links,
+        stalled: recorder.with_disk_fault(DiskFault::Stalled),
+        ignoring_fsync: recorder.with_disk_fault(DiskFault::IgnoresFsync),
+        refusals,
+    });
     Ok(Run { begin_us, steps: folding.finish(), overview, outcome })
 }
 
@@ -153,7 +171,7 @@ impl Merge {
             Some(Cause::Crash { step } | Cause::Bomb { step } | Cause::PowerCut { step }) => {
                 Some(us.max(self.journal.steps[step].us).min(restart_us.unwrap_or(u64::MAX)))
             }
-            Some(Cause::LostData | Cause::Other(_)) => Some(us),
+            Some(Cause::LostData { .. } | Cause::Other(_)) => Some(us),
             None => restart_us.map(|_| us),
         };
         Ok(())
@@ -176,7 +194,11 @@ impl Merge {
             let exits = &mut self.journal.exits;
             let exit = exits.iter().position(|it| it.node == node && it.noticed_us >= us);
             let cause = exit.map(|at| exits.remove(at).cause);
-            self.processes.insert(node, Process { cause, ..Process::default() });
+            let is_first = self.started.insert(node);
+            let has_parent = self.journal.end_us.is_some();
+            let is_watched = has_parent && (is_first || self.journal.has_all_exits);
+            self.processes.insert(node, Process { cause, is_watched, ..Process::default() });
+            self.refusals.remove(&node);
         }
         if let Line::Lost(sent) = line
             && let Some(process) = self.processes.get_mut(&node)
@@ -197,26 +219,81 @@ impl Merge {
 
     /// Records the steps of the journal and the exits up to this time.
     fn record_journal(&mut self, until_us: u64) {
-        while let Some(step) = self.journal.steps.get(self.steps)
+        while let Some(step) = self.journal.steps.get_mut(self.steps)
             && step.us <= until_us
         {
-            let step = step.clone();
+            // The time stays in the journal, for the exits that this step causes.
+            let emptied =
+                Step { us: step.us, command: None, sentence: String::new(), disks: Vec::new() };
+            let step = mem::replace(step, emptied);
             self.steps += 1;
             // An exit at the time of a step is the effect of that step.
             self.record_exits(step.us.saturating_sub(1));
+            self.record_untraced_exits(step.us);
             self.record_step(step);
         }
         self.record_exits(until_us);
     }
 
-    fn record_step(&mut self, Step { us, command, sentence }: Step) {
-        let Some(command) = command else { return self.recorder.add_sentence(us, sentence) };
-        self.script_line = Some(command.number);
-        self.recorder.add_command(
-            us,
-            format!("line {}: {}", command.number, command.text),
-            sentence,
-        );
+    fn record_step(&mut self, Step { us, command, sentence, disks }: Step) {
+        match command {
+            Some(command) => {
+                self.script_line = Some(command.number);
+                let line = format!("line {}: {}", command.number, command.text);
+                self.recorder.add_command(us, line, sentence);
+            }
+            None => self.recorder.add_sentence(us, sentence),
+        }
+        for (node, event) in disks {
+            match event {
+                DiskEvent::Stalls => self.recorder.add_disk_fault(node, DiskFault::Stalled),
+                DiskEvent::IgnoresFsync => {
+                    self.recorder.add_disk_fault(node, DiskFault::IgnoresFsync);
+                    self.overview.record_ignored_fsync(node);
+                }
+                DiskEvent::PowerFailed(log) => self.record_power_failure(us, node, log),
+            }
+        }
+    }
+
+    /// Adds to the newest step what a power failure has left on a node's disk.
+    fn record_power_failure(
+        &mut self,
+        us: u64,
+        node: NodeId,
+        log: Result<Box<AcceptorState>, String>,
+    ) {
+        let (log, error) = match log {
+            Ok(log) => (log, None),
+            Err(error) => (Box::default(), Some(error)),
+        };
+        let votes = chat_votes(&log);
+        self.recorder.restore_power(node, &log, &votes);
+        let lost = self.overview.record_power_failure(self.when(us), node, log.trimmed(), &votes);
+        let disk = narration::capital(&narration::disks(&[node]));
+        self.recorder.extend_sentence(match (error, lost) {
+            (Some(error), _) => format!("{disk} is unreadable: {error}."),
+            (None, Some(lost)) => format!("{disk} has lost {lost}."),
+            (None, None) => format!("{disk} keeps its fsynced votes."),
+        });
+    }
+
+    /// Records the exits of processes that have ended before their traces began.
+    fn record_untraced_exits(&mut self, until_us: u64) {
+        // A traced process has taken its exit from the journal when it started.
+        let exits: Vec<_> =
+            self.journal.exits.extract_if(.., |exit| exit.noticed_us <= until_us).collect();
+        for exit in exits {
+            let process = Process { cause: Some(exit.cause), ..Process::default() };
+            self.recorder.add_sentence(exit.noticed_us, exit_sentence(exit.node, &process));
+            self.keep_refusal(exit.node, process);
+        }
+    }
+
+    fn keep_refusal(&mut self, node: NodeId, process: Process) {
+        if let Some(Cause::LostData { error }) = process.cause {
+            self.refusals.insert(node, error);
+        }
     }
 
     fn record_exits(&mut self, until_us: u64) {
@@ -226,10 +303,11 @@ impl Merge {
             && let Some(process) = self.processes.remove(&node)
         {
             self.end(us, node, exit_sentence(node, &process));
+            self.keep_refusal(node, process);
         }
     }
 
-    /// Ends the nodes whose traces are over without a known exit, before the next event of a trace.
+    /// Ends the unwatched processes whose traces are over, before the next event of a trace.
     fn end_silent(&mut self, traces: &[TraceFile], active: &TraceFile) {
         let timeout_us = match self.journal.end_us {
             Some(_) => JOURNAL_SILENCE_TIMEOUT_US,
@@ -241,7 +319,8 @@ impl Merge {
         );
         for trace in traces.iter().filter(|trace| trace.next.is_none()) {
             let node = trace.node;
-            if self.processes.get(&node).is_none_or(|process| process.exit_us.is_some()) {
+            let is_known = |process: &Process| process.is_watched || process.exit_us.is_some();
+            if self.processes.get(&node).is_none_or(is_known) {
                 continue;
             }
             // Peers notice a killed leader within milliseconds, and it must not seem to lead on.
@@ -265,18 +344,29 @@ impl Merge {
     }
 }
 
+/// Returns the votes in the log of a node that runs the master's service.
+fn chat_votes(log: &AcceptorState) -> Vec<Value> {
+    let text_of = texts::for_replay(table::DEFAULT);
+    let votes = log.votes(Slot(0)).map(|(slot, vote)| {
+        let description = annotation::describe(&vote.command, text_of);
+        Value { slot, ballot: vote.ballot, text: description.text, moderation: None }
+    });
+    votes.collect()
+}
+
 fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
-    match process.cause {
+    match &process.cause {
         None => format!("Node {node} exits."),
         Some(Cause::Crash { .. }) => format!("Node {node} is killed by the crashServer command."),
         Some(Cause::Bomb { .. }) => {
             format!("A scripted crash kills node {node}.{}", unsent(&process.unsent))
         }
         Some(Cause::PowerCut { .. }) => format!("Node {node} loses power."),
-        Some(Cause::LostData) => {
-            format!("Node {node} exits, because its disk has lost fsynced data.")
-        }
-        Some(Cause::Other(status)) => format!("Node {node} {}.", ending(status)),
+        Some(Cause::LostData { error }) => format!(
+            "Node {node} exits, because its disk has lost fsynced data. {}",
+            narration::error(error)
+        ),
+        Some(Cause::Other(status)) => format!("Node {node} {}.", ending(*status)),
     }
 }
 

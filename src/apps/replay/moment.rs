@@ -34,6 +34,10 @@ pub enum What {
     Started(Contents),
     /// The node crashes. Its unsynced writes may be lost.
     Killed {},
+    /// The disk of the node, which is down, turns out to have these contents.
+    Found(Contents),
+    /// The node's disk has these faults from now on.
+    Faults(Vec<DiskFault>),
     /// The node cannot reach these nodes.
     Cut(Vec<NodeId>),
     /// The node writes these changes to its disk. They are durable only after `Synced`.
@@ -62,6 +66,16 @@ pub enum What {
     Sentence(String),
 }
 
+/// An injected fault of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DiskFault {
+    /// The disk does not answer fsync calls.
+    Stalled,
+    /// The disk confirms fsync calls without storing anything.
+    IgnoresFsync,
+}
+
 /// A message on its way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Sent {
@@ -85,6 +99,8 @@ pub struct State {
     pub decided: Slot,
     /// The nodes that this node cannot reach.
     pub cut: Vec<NodeId>,
+    /// The faults of the node's disk.
+    pub faults: Vec<DiskFault>,
     /// The contents of the node's disk, limited to the end of a long log.
     pub disk: Contents,
     /// The unsynced changes. A node that is down may have lost them.
@@ -106,7 +122,7 @@ pub struct Contents {
 
 /// A slot, the ballot in which its value was accepted, and the value. The ballot is `None` for a
 /// value that the node learned by catch-up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Cell(pub Slot, pub Option<String>, pub String);
 
 impl Sent {

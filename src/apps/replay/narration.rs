@@ -278,6 +278,23 @@ pub(super) fn step_down(reason: &str) -> Phrase {
     Phrase("step", format!("down because {}", step_down_reason(reason)))
 }
 
+/// Returns a phrase for a node that sends a message of this kind again and again.
+pub(super) fn repeats(kind: &str) -> Phrase {
+    let message = messages(kind, &[]);
+    Phrase("keep", format!("resending {message}. The repetitions are not shown"))
+}
+
+/// Returns a sentence that quotes a node's error, without the advice for operators that follows it.
+pub(super) fn error(error: &str) -> String {
+    let cause = error.split_once(". ").map_or(error, |(cause, _)| cause);
+    format!("Its error message: \u{201c}{cause}\u{201d}.")
+}
+
+/// Returns `the disk of node 0` or `the disks of nodes 0 and 2`.
+pub(super) fn disks(of: &[NodeId]) -> String {
+    format!("the disk{} of {}", if of.len() == 1 { "" } else { "s" }, nodes(of))
+}
+
 /// Returns a phrase for a fault that is injected at a node.
 pub(super) fn fault(fault: &Fault) -> Phrase {
     match fault {

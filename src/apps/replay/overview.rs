@@ -1,9 +1,11 @@
 //! The overview of a real run: which node led when, and why each slot holds its value.
 //!
-//! This file collects the facts from traces with texts. `explain` puts them into words, `rows`
-//! folds like slots, and `outcome` sums up the end. Other traces get no overview.
+//! This file collects the facts from traces with texts. `losses` follows what power failures
+//! destroy, `explain` puts the facts into words, `rows` folds like slots, and `outcome` sums up the
+//! end. Other traces get no overview.
 
 mod explain;
+mod losses;
 mod outcome;
 mod rows;
 
@@ -13,8 +15,9 @@ use crate::node::trace::Line;
 use crate::node::trace::annotation::{Annotation, Details, Value};
 use crate::node::trace::wording::step_down_reason;
 use crate::paxos::{Ballot, NodeId, Slot, Takeover};
-pub(super) use outcome::Finding;
+use losses::{Loss, Losses};
 use outcome::SentMessages;
+pub(super) use outcome::{Ending, Finding};
 use rows::SlotTable;
 
 /// The number of terms that the overview keeps of a long run.
@@ -41,8 +44,9 @@ pub(super) struct Overview {
     lacks_terms: bool,
     /// The votes in each promise, for the ballots that nobody has won yet.
     reports: BTreeMap<Ballot, Reports>,
-    /// The proposals for the slots that have no row yet.
-    slots: BTreeMap<Slot, BTreeMap<Ballot, Proposal>>,
+    /// The slots that have no row yet.
+    slots: BTreeMap<Slot, History>,
+    losses: Losses,
     table: SlotTable,
     messages: SentMessages,
     /// The votes that each node has written but not synced.
@@ -73,12 +77,31 @@ struct End {
     sentence: String,
 }
 
+/// What has happened in one slot.
+#[derive(Debug, Default)]
+struct History {
+    /// The proposals in the order of their ballots. After a loss of fsynced data, ballots may
+    /// repeat or go down, so later proposals follow the earlier ones.
+    proposals: Vec<Proposal>,
+    /// The text that each disk holds, or claims to hold.
+    stored: BTreeMap<NodeId, String>,
+}
+
 #[derive(Debug)]
 struct Proposal {
+    ballot: Ballot,
     text: String,
     step: u64,
+    /// The number of earlier power failures of disks that ignored fsync.
+    era: usize,
     /// The nodes that have had the proposal on disk.
     voters: BTreeSet<NodeId>,
+    /// The step in which the voters became a majority.
+    decided_step: Option<u64>,
+    /// The nodes whose disks have lost the value in a power failure.
+    lost_by: BTreeSet<NodeId>,
+    /// Set while no disk holds the value, because of a power failure.
+    loss: Option<Loss>,
 }
 
 impl Overview {
@@ -150,7 +173,7 @@ impl Overview {
         let values = details.and_then(|details| details.values.as_deref()).unwrap_or_default();
         match line {
             // An unsynced vote may have survived the crash.
-            Line::Started(_) => self.count_votes(node, values),
+            Line::Started(_) => self.count_votes(when, node, values),
             Line::Recorded(..) => {
                 // A leader without peers sends no Accept.
                 self.add_proposals(when, values);
@@ -158,7 +181,7 @@ impl Overview {
             }
             Line::Synced(_) => {
                 let votes = self.unsynced.remove(&node).unwrap_or_default();
-                self.count_votes(node, &votes);
+                self.count_votes(when, node, &votes);
             }
             Line::Sent(sent) | Line::Lost(sent) => {
                 let promised = sent.claim.as_ref().and_then(|claim| claim.promised);
@@ -199,25 +222,52 @@ impl Overview {
             if self.table.rows.back().is_some_and(|row| *slot <= row.last) {
                 continue;
             }
-            let proposal =
-                || Proposal { text: text.clone(), step: when.step, voters: BTreeSet::new() };
-            self.slots.entry(*slot).or_default().entry(ballot).or_insert_with(proposal);
+            let era = self.losses.era;
+            let proposals = &mut self.slots.entry(*slot).or_default().proposals;
+            if !proposals.iter().any(|it| it.ballot == ballot && it.text == *text) {
+                let at = proposals.partition_point(|it| (it.era, it.ballot) <= (era, ballot));
+                let proposal = Proposal {
+                    ballot,
+                    text: text.clone(),
+                    step: when.step,
+                    era,
+                    voters: BTreeSet::new(),
+                    decided_step: None,
+                    lost_by: BTreeSet::new(),
+                    loss: None,
+                };
+                proposals.insert(at, proposal);
+            }
             if let Some(term) = self.terms.iter_mut().rfind(|it| it.takeover.ballot == ballot) {
                 term.proposed_end = term.proposed_end.max(slot.next());
             }
         }
-        if let Some(last) = values.last() {
+        // A disk that ignores fsync may still lose any number of slots.
+        if let Some(last) = values.last()
+            && self.losses.ignoring_fsync.is_empty()
+        {
             self.explain_below(Slot(last.slot.0.saturating_sub(SLOTS_MAX)));
         }
     }
 
-    fn count_votes(&mut self, node: NodeId, votes: &[Value]) {
+    /// Records that a node's disk holds these votes and learned values.
+    fn count_votes(&mut self, when: When, node: NodeId, votes: &[Value]) {
+        let quorum = self.quorum();
         for vote in votes {
-            if let Some(ballot) = vote.ballot
-                && let Some(proposals) = self.slots.get_mut(&vote.slot)
-                && let Some(proposal) = proposals.get_mut(&ballot)
-            {
-                proposal.voters.insert(node);
+            let Some(history) = self.slots.get_mut(&vote.slot) else { continue };
+            history.stored.insert(node, vote.text.clone());
+            for proposal in history.proposals.iter_mut().filter(|it| it.text == vote.text) {
+                let is_voter = vote.ballot == Some(proposal.ballot);
+                if is_voter {
+                    proposal.voters.insert(node);
+                }
+                if proposal.voters.len() >= quorum {
+                    proposal.decided_step.get_or_insert(when.step);
+                }
+                // A running node may have kept the value in memory.
+                if is_voter || vote.ballot.is_none() {
+                    proposal.loss = None;
+                }
             }
         }
     }

@@ -3,9 +3,12 @@
 //! The recorder takes the events of all nodes in time order. Nearly simultaneous actions of several
 //! nodes form one step, unless one action causes another. A wait for the disk ends a node's step.
 //!
-//! A trace has each receipt, role and decision at its time (`annotations`).
+//! A trace has each receipt, role and decision at its time (`annotations`). Only the run's parent
+//! knows what happens to a disk (`disks`). `repetitions` omits what a node keeps resending.
 
 mod annotations;
+mod disks;
+mod repetitions;
 #[cfg(test)]
 mod tests;
 
@@ -14,16 +17,20 @@ use std::ops::Range;
 
 use super::actions::{Action, MessageSummary, is_routine};
 use super::links::{Links, SentMessage};
-use super::moment::{Contents, Moment, Sent, State, What};
+use super::moment::{DiskFault, Moment, Sent, State, What};
 use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
 use super::traced_disk::{TracedDisk, is_narrated};
 use crate::node::trace::annotation::{Details, Value};
 use crate::node::trace::{self, Line, Started, Written};
 use crate::paxos::{NodeId, Slot};
+use repetitions::{Message, Repetitions, Verdict};
 
 /// The role of a node whose process has ended.
 pub const DOWN: &str = "down";
+
+/// The role of a running node whose disk was wiped, until it has recovered from its peers.
+const WAITING: &str = "waiting";
 
 /// Groups the traced events of real nodes into steps.
 #[derive(Debug)]
@@ -46,8 +53,12 @@ struct TracedNode {
     /// The last step in which a message was sent that the node has received.
     last_cause: u64,
     is_paused: bool,
+    /// Whether the node's disk was wiped, and the node has not recovered from its peers yet.
+    is_wiped: bool,
     decided: Slot,
     disk: TracedDisk,
+    faults: Vec<DiskFault>,
+    repetitions: Repetitions,
     cut: Vec<NodeId>,
     turn: Option<TracedTurn>,
 }
@@ -74,8 +85,11 @@ impl Recorder {
             has_trace: *role == DOWN,
             last_cause: 0,
             is_paused: false,
+            is_wiped: false,
             decided: Slot(0),
             disk: TracedDisk::default(),
+            faults: Vec::new(),
+            repetitions: Repetitions::default(),
             cut: Vec::new(),
             turn: None,
         };
@@ -97,12 +111,13 @@ impl Recorder {
         line: &Line,
         details: Option<&Details>,
     ) {
-        let values = details.and_then(|details| details.values.as_deref()).unwrap_or_default();
+        let found = details.and_then(|details| details.values.as_deref());
+        let values = found.unwrap_or_default();
         if usize::from(node.0) >= self.nodes.len() {
             return;
         }
         match line {
-            Line::Started(started) => self.start(us, node, started, values),
+            Line::Started(started) => self.start(us, node, started, found),
             Line::Recorded(_, written) => {
                 self.node(node).disk.add_texts(values);
                 self.record(us, node, written);
@@ -149,6 +164,7 @@ impl Recorder {
             return;
         }
         nodes.iter().for_each(|node| self.write(*node));
+        self.show_repetitions_again();
         let t = self.begin_step(us);
         for node in nodes {
             if let Some(marks) = self.node(node).disk.show_marks() {
@@ -165,28 +181,12 @@ impl Recorder {
         self.steps.add_sentence(sentence);
     }
 
-    /// Records that a node's disk is erased, which ends its process if it runs.
-    pub(crate) fn wipe(&mut self, us: u64, node: NodeId, sentence: String) {
-        if self.node(node).role == DOWN {
-            self.add_sentence(us, sentence);
-        } else {
-            self.end(us, &[node], sentence);
-        }
-        let known = self.node(node);
-        (known.disk, known.decided, known.is_paused) = (TracedDisk::default(), Slot(0), false);
-        // Only a start replaces a disk on the page.
-        let t = self.steps.last();
-        self.push(t, node, What::Started(Contents::default()));
-        self.push(t, node, What::Killed {});
-    }
-
     /// Records that a node is paused or resumed.
     pub fn pause(&mut self, us: u64, node: NodeId, is_paused: bool, sentence: String) {
+        self.show_repetitions_again();
         let t = self.begin_step(us);
-        let known = self.node(node);
-        known.is_paused = is_paused;
-        let role = known.shown_role();
-        self.push(t, node, What::Role(role));
+        self.node(node).is_paused = is_paused;
+        self.show_role(t, node);
         self.steps.add_sentence(sentence);
     }
 
@@ -196,16 +196,27 @@ impl Recorder {
         self.steps.add_sentence(sentence);
     }
 
-    fn start(&mut self, us: u64, node: NodeId, started: &Started, found: &[Value]) {
-        self.end(us, &[node], format!("{} exits.", narration::capital(&narration::nodes(&[node]))));
+    /// Adds a sentence to the newest step.
+    pub(super) fn extend_sentence(&mut self, sentence: String) {
+        self.steps.add_sentence(sentence);
+    }
+
+    fn start(&mut self, us: u64, node: NodeId, started: &Started, found: Option<&[Value]>) {
+        // The process of a waiting node has been running without a trace.
+        if self.node(node).role != WAITING {
+            self.end(us, &[node], format!("Node {} exits.", node.0));
+        }
+        self.show_repetitions_again();
         let does = Phrase("start", "with the state stored on disk".to_owned());
         let t = self.act(us, node, Action::Does(does));
         let known = self.node(node);
-        known.disk.restart(started);
-        known.disk.add_found(found);
+        known.disk.restart(started, found);
         (known.role, known.decided) = ("follows", started.mark);
         let contents = known.disk.contents();
         self.push(t, node, What::Started(contents));
+        if self.node(node).is_wiped {
+            self.show_role(t, node);
+        }
         self.know(t, node, started.applied);
         // A link that was cut by an order to the node is whole again in its new process.
         let known = self.node(node);
@@ -220,7 +231,12 @@ impl Recorder {
             // A record after a sync belongs to a new turn.
             let known = self.node(node);
             known.turn = known.turn.filter(|turn| !turn.is_synced);
-            self.begin_turn(us, node);
+            known.repetitions.clear();
+            let t = self.begin_turn(us, node);
+            if matches!(written, Written::Imported { .. }) {
+                self.node(node).is_wiped = false;
+                self.show_role(t, node);
+            }
         }
         self.node(node).disk.record(written);
     }
@@ -257,7 +273,14 @@ impl Recorder {
         }
         let kind = message.kind.clone();
         let to = sent.to;
-        let (t, id) = if is_routine(&kind) {
+        let verdict = match is_routine(&kind) {
+            true => Verdict::Omitted,
+            false => self.node(node).repetitions.count(Message::new(to, &message, details)),
+        };
+        if verdict == Verdict::FirstOmitted {
+            self.act(us, node, Action::Does(narration::repeats(&kind)));
+        }
+        let (t, id) = if verdict != Verdict::Shown {
             (self.steps.last(), None)
         } else {
             let id = self.arrows;
@@ -272,7 +295,7 @@ impl Recorder {
         let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
         let checksum = details.and_then(|it| it.checksum).filter(|_| receiver.has_trace);
         let is_lost = is_lost
-            || receiver.role == DOWN
+            || matches!(receiver.role, DOWN | WAITING)
             || details.is_some_and(|it| it.is_dropped)
             || self.node(node).cut.contains(&to);
         if is_lost {
@@ -289,8 +312,19 @@ impl Recorder {
         }
     }
 
+    /// Shows the next messages of all nodes, because a change in the cluster may give them an
+    /// effect at last.
+    fn show_repetitions_again(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.repetitions.clear());
+    }
+
     fn set_role(&mut self, t: u64, node: NodeId, role: &'static str) {
         self.node(node).role = role;
+        self.show_role(t, node);
+    }
+
+    fn show_role(&mut self, t: u64, node: NodeId) {
+        let role = self.node(node).shown_role();
         self.push(t, node, What::Role(role));
     }
 
@@ -458,7 +492,11 @@ impl Recorder {
 
 impl TracedNode {
     fn shown_role(&self) -> &'static str {
-        if self.is_paused { "paused" } else { self.role }
+        match self.role {
+            _ if self.is_paused => "paused",
+            "follows" if self.is_wiped => WAITING,
+            role => role,
+        }
     }
 
     fn state(&self) -> State {
@@ -466,6 +504,7 @@ impl TracedNode {
             role: self.shown_role(),
             decided: self.decided,
             cut: self.cut.clone(),
+            faults: self.faults.clone(),
             disk: self.disk.contents(),
             writing: self.disk.writing(),
         }

@@ -14,7 +14,7 @@ use crate::paxos::{NodeId, Slot};
 pub(super) const STEP_US: u64 = 2_000;
 
 /// The number of steps from one frame to the next.
-const FRAME_STEPS: u64 = 400;
+const FRAME_STEPS: u64 = 200;
 
 /// The open steps, in order.
 #[derive(Debug, Default)]
@@ -146,6 +146,7 @@ impl Step {
         let phrases = |actions: &[Action]| actions.iter().flat_map(narration::action).collect();
         let actions = self.actions.iter().map(|(node, actions)| (*node, phrases(actions)));
         let texts = narration::all(actions).into_iter().chain(self.events);
+        let texts = texts.filter(|text| !text.is_empty());
         let text = texts.collect::<Vec<_>>().join(" ");
         let mut moments = self.moments;
         moments.push(Moment { t: self.t, n: None, what: What::Sentence(text) });

@@ -9,7 +9,7 @@ use super::moment::{Cell, Contents};
 use crate::node::trace::annotation::Value;
 use crate::node::trace::wording::command_label;
 use crate::node::trace::{Started, Written};
-use crate::paxos::{Ballot, Incarnation, Slot};
+use crate::paxos::{AcceptorState, Ballot, Incarnation, Slot};
 
 /// The maximum number of slots that the page shows, counted from the end of the log.
 pub(super) const SLOTS_SHOWN: u64 = 40;
@@ -70,8 +70,15 @@ impl TracedDisk {
         self.texts.extend(values.iter().map(|it| ((it.slot, it.ballot), command_label(&it.text))));
     }
 
-    /// Adds the values that a starting node has found on this disk.
-    pub(super) fn add_found(&mut self, values: &[Value]) {
+    /// Replaces the contents with those of a log that was read while the node was down.
+    pub(super) fn replace(&mut self, log: &AcceptorState, votes: &[Value]) {
+        let marks = Marks { promised: log.promised(), mark: log.mark(), trimmed: log.trimmed() };
+        let store = self.store;
+        *self = TracedDisk { store, marks, next: marks, shown: marks, ..TracedDisk::default() };
+        self.add_found(votes);
+    }
+
+    fn add_found(&mut self, values: &[Value]) {
         self.add_texts(values);
         self.cells.extend(values.iter().map(|it| (it.slot, it.ballot)));
     }
@@ -116,21 +123,27 @@ impl TracedDisk {
         })
     }
 
-    /// Records a restart. The node's recovered state shows which unsynced records have survived.
-    pub(super) fn restart(&mut self, started: &Started) {
+    /// Records a restart. `found` has the last votes in the recovered log, if the trace has texts.
+    pub(super) fn restart(&mut self, started: &Started, found: Option<&[Value]>) {
         let Started { incarnation, promised, chain, mark, .. } = *started;
+        let waiting = mem::take(&mut self.waiting);
         if self.store == Some(incarnation) {
-            let has_survived = |written: &Written| match written {
-                Written::Accepted { ballot, end, .. } => {
-                    chain.is_some_and(|it| (it.ballot, it.end) >= (*ballot, *end)) || *end <= mark
-                }
-                Written::Learned { end, .. } => *end <= mark,
+            let is_recovered = |ballot: Option<Ballot>, end: Slot| {
+                let voted = ballot.zip(chain);
+                end <= mark
+                    || voted.is_some_and(|(ballot, it)| (it.ballot, it.end) >= (ballot, end))
+            };
+            let has_survived = |written: &&Written| match **written {
+                Written::Accepted { ballot, end, .. } => is_recovered(Some(ballot), end),
+                Written::Learned { end, .. } => is_recovered(None, end),
                 _ => true,
             };
-            for written in mem::take(&mut self.waiting).iter().filter(|it| has_survived(it)) {
+            for written in waiting.iter().filter(has_survived) {
                 let changed = self.marks.apply(&self.cells, written);
                 self.cells.extend(changed);
             }
+            // A disk may also have lost data that it had confirmed.
+            self.cells.retain(|slot, ballot| found.is_none() && is_recovered(*ballot, slot.next()));
         } else {
             // The trace does not name the ballots of older slots.
             let known = shown(Slot(0), mark).map(|slot| (slot, None));
@@ -144,6 +157,7 @@ impl TracedDisk {
         (self.next, self.shown) = (self.marks, self.marks);
         (self.changed, self.is_shown) = (Vec::new(), false);
         self.has_unshown = false;
+        self.add_found(found.unwrap_or_default());
     }
 
     /// Returns the disk's marks and its last slots.

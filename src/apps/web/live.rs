@@ -146,8 +146,9 @@ impl Feed {
     pub fn add(&self, moments: &[Moment]) {
         if !moments.is_empty() {
             let mut shown = self.shown();
-            let more = shown.recording.add(moments);
-            self.send(&json!({ "more": more }));
+            let key_steps: Vec<u64> = shown.key_events.iter().map(|event| event.t).collect();
+            let update = shown.recording.add(moments, &key_steps);
+            self.send(&json!(update));
         }
     }
 

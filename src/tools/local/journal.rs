@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::paxos::NodeId;
+use crate::paxos::{AcceptorState, NodeId};
 use crate::storage::disk::mode;
 use crate::text::terminal::harmless;
 
@@ -26,6 +26,9 @@ pub(crate) struct Journal {
     pub(crate) steps: Vec<Step>,
     pub(crate) exits: Vec<Exit>,
     pub(crate) messages: Vec<ScriptMessage>,
+    /// Whether the parent also restarts the nodes, and so knows the exit of every process.
+    /// Otherwise, it knows only that of each node's first process.
+    pub(crate) has_all_exits: bool,
     /// The time after which nodes only shut down.
     pub(crate) end_us: Option<u64>,
 }
@@ -37,12 +40,25 @@ pub(crate) struct Trace {
 }
 
 /// An action of the parent.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) us: u64,
     /// The line of the script that asks for the action.
     pub(crate) command: Option<ScriptLine>,
     pub(crate) sentence: String,
+    /// What the action does to the disks of these nodes.
+    pub(crate) disks: Vec<(NodeId, DiskEvent)>,
+}
+
+#[derive(Debug)]
+pub(crate) enum DiskEvent {
+    /// The disk no longer answers fsync calls.
+    Stalls,
+    /// The disk confirms fsync calls without storing anything.
+    IgnoresFsync,
+    /// A power failure has ended the disk's faults, and has left this log of chat commands. The
+    /// error says why the log is unreadable.
+    PowerFailed(Result<Box<AcceptorState>, String>),
 }
 
 #[derive(Clone, Debug)]
@@ -61,7 +77,7 @@ pub(crate) struct ScriptMessage {
 }
 
 /// The end of a node's process.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Exit {
     pub(crate) node: NodeId,
     /// The time at which the parent noticed the end, which may be much later.
@@ -69,7 +85,7 @@ pub(crate) struct Exit {
     pub(crate) cause: Cause,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) enum Cause {
     /// The parent killed the node, at the step with this index.
     Crash { step: usize },
@@ -77,8 +93,8 @@ pub(crate) enum Cause {
     Bomb { step: usize },
     /// The parent cut the node's power, at the step with this index.
     PowerCut { step: usize },
-    /// The node exited because its disk had ignored fsync, and then lost power.
-    LostData,
+    /// The node exited with this error, because its disk had ignored fsync, and then lost power.
+    LostData { error: String },
     /// The parent had no part in it.
     Other(ExitStatus),
 }
@@ -93,7 +109,7 @@ impl Journal {
     }
 
     pub(crate) fn record_step(&mut self, command: Option<ScriptLine>, sentence: String) {
-        self.steps.push(Step { us: now_us(), command, sentence });
+        self.steps.push(Step { us: now_us(), command, sentence, disks: Vec::new() });
     }
 
     /// Records that the line of the last step has sent a message.
@@ -101,6 +117,13 @@ impl Journal {
         if let Some(Step { command: Some(command), .. }) = self.steps.last() {
             let text = text[..text.len().min(TEXT_BYTES_MAX)].to_vec();
             self.messages.push(ScriptMessage { line: command.number, client, text });
+        }
+    }
+
+    /// Records an effect of the last step on a node's disk.
+    pub(crate) fn record_disk(&mut self, node: NodeId, event: DiskEvent) {
+        if let Some(step) = self.steps.last_mut() {
+            step.disks.push((node, event));
         }
     }
 
@@ -118,6 +141,11 @@ impl Journal {
 /// Returns the place of the trace of the node with this store.
 pub(crate) fn trace_path(store: &Path) -> PathBuf {
     store.with_added_extension("replay")
+}
+
+/// Returns the error with which a node has exited, given the node's log.
+pub(crate) fn exit_error(log: &str) -> &str {
+    log.lines().last().unwrap_or_default().trim_start_matches("indelible: ")
 }
 
 /// Returns a user's text for the page: with escapes for control characters, and cut after about

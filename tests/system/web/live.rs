@@ -34,6 +34,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::live::slow_motion_returns_to_the_present", needs, faults::slow_motion),
         test_if("web::live::pre_votes_keep_the_fault_in_the_history", needs, faults::pre_votes),
         test_if("web::live::buttons_report_their_effect_and_stay_put", needs, faults::buttons),
+        test_if("web::live::a_death_precedes_its_election", needs, faults::death_first),
+        test_if("web::live::space_does_not_press_a_selected_node", needs, faults::space),
+        test_if("web::live::requests_to_rejoin_are_folded", needs, faults::rejoins),
+        test_if("web::live::a_key_event_outlasts_routine_steps", needs, faults::old_event),
+        test_if("web::live::the_check_is_one_key_event", needs, faults::check_event),
         test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
         test("web::live::live_run_is_served_and_its_traces_replay", plays_traces),
@@ -176,8 +181,7 @@ async fn key_events() -> Result<(), Failed> {
     browser.wait_for("document.querySelector('#key-events .fault')")?;
     click(&browser, "You killed node 1.")?;
     let current = "document.querySelector('#steps [aria-current]').textContent";
-    // A busy machine may replace the step with a summary.
-    browser.wait_for(&format!("/You killed node 1|too many to show/.test({current})"))?;
+    browser.wait_for(&format!("/You killed node 1/.test({current})"))?;
     assert_eq!(browser.spoken("#play")?.1, "Back to live");
     assert_eq!(browser.run(include_str!("covered_labels.js"))?, json!([]));
 

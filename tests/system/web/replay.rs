@@ -17,6 +17,8 @@ use crate::support::{PROGRAM, Run, TIMEOUT, data, exit, indelible};
 #[allow(dead_code, reason = "the transcripts use the rest")]
 mod grid;
 
+mod disk_faults;
+
 use grid::{Grid, Node};
 
 /// The page has at most this number of bytes.
@@ -26,7 +28,7 @@ const BYTES_MAX: usize = 1_000_000;
 const RUN_BYTES_MAX: usize = 2_000_000;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![
+    let mut tests = vec![
         need::test("web::replay::every_scene_plays_in_a_browser", &[Need::Browser], plays),
         need::test("web::replay::the_book_is_accessible_and_hides_coming_steps", NEEDS, predicts),
         need::test("web::replay::broken_rule_is_shown_beside_the_correct_run", NEEDS, broken_rules),
@@ -40,7 +42,9 @@ pub(crate) fn tests() -> Vec<Trial> {
             terminal.exp_string("indelible replay > book.html")?;
             Ok(())
         }),
-    ]
+    ];
+    tests.extend(disk_faults::tests());
+    tests
 }
 
 /// Fails if a script of the page throws, if the page asks for anything, if it is wider than a

@@ -23,12 +23,48 @@ struct Found {
     missing: u64,
 }
 
-/// Audits a stopped cluster. Returns a headline, and the audit's command with its output.
+/// What the page shows of a check.
+pub(super) struct Report {
+    /// The result in a sentence or two.
+    pub(super) result: String,
+    /// Whether the check has failed, or has found a loss.
+    pub(super) is_bad: bool,
+    /// Whether the details have the audit's table.
+    has_table: bool,
+    /// The audit's command with its output, or the reason why the audit could not run.
+    pub(super) details: String,
+}
+
+impl Report {
+    fn failed(details: String) -> Report {
+        Report { result: "The check failed.".to_owned(), is_bad: true, has_table: false, details }
+    }
+
+    /// Returns the text above the details.
+    pub(super) fn headline(&self) -> String {
+        let note = " (The LINES column below counts only messages already marked as decided.)";
+        format!("{}{}", self.result, if self.has_table { note } else { "" })
+    }
+}
+
+/// Audits a stopped cluster.
 pub(super) fn run(
     program: &Path,
     cluster: &LocalCluster,
     acknowledged: &[Acknowledgement],
-) -> Result<(String, String), Error> {
+) -> Report {
+    match try_run(program, cluster, acknowledged) {
+        Ok(report) => report,
+        Err(Error::Refuted(why)) => Report::failed(why),
+        Err(error) => Report::failed(error.to_string()),
+    }
+}
+
+fn try_run(
+    program: &Path,
+    cluster: &LocalCluster,
+    acknowledged: &[Acknowledgement],
+) -> Result<Report, Error> {
     // A wiped node creates its store only after a majority has answered it.
     let mut empty = harness::replicas(cluster);
     empty.retain(|node| !Store::exists(&cluster.store(*node)));
@@ -42,7 +78,13 @@ pub(super) fn run(
     if stores.is_empty() {
         let missing = acknowledged.len() as u64;
         let found = Found { on_majority: 0, unchecked: missing, missing };
-        return Ok((found.summary() + &empty, String::new()));
+        let result = found.summary() + &empty;
+        return Ok(Report {
+            result,
+            is_bad: missing > 0,
+            has_table: false,
+            details: String::new(),
+        });
     }
 
     proof::write_acknowledged(cluster, acknowledged)?;
@@ -51,16 +93,14 @@ pub(super) fn run(
     let audit = |flags: &[&str]| {
         program::run(program, cluster.folder(), command.split(' ').chain(flags.iter().copied()))
     };
-    // The audit also fails if messages are lost. It reports no counts if it finds a violation.
-    let headline = match serde_json::from_str::<Found>(&audit(&["--json"])?.out) {
-        Ok(found) => format!(
-            "{}{empty} (The LINES column below counts only messages already marked as decided.)",
-            found.summary()
-        ),
-        Err(_) => "The check failed.".to_owned(),
-    };
     let printed = audit(&[])?;
-    Ok((headline, format!("$ indelible {command}\n{}{}", printed.out, printed.err)))
+    let details = format!("$ indelible {command}\n{}{}", printed.out, printed.err);
+    // The audit also fails if messages are lost. It reports no counts if it finds a violation.
+    let Ok(found) = serde_json::from_str::<Found>(&audit(&["--json"])?.out) else {
+        return Ok(Report::failed(details));
+    };
+    let result = found.summary() + &empty;
+    Ok(Report { result, is_bad: found.missing > 0, has_table: true, details })
 }
 
 impl Found {
@@ -74,7 +114,7 @@ impl Found {
             }
             Found { missing: 0, unchecked, .. } => format!(
                 "Found {found} on a majority of the disks. Another {unchecked} could not be \
-                 checked; the audit below gives the reason."
+                 checked; the audit gives the reason."
             ),
             Found { missing, unchecked, on_majority } => format!(
                 "Data was lost: no disk has {missing} of the {}.",

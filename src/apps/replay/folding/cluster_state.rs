@@ -42,6 +42,12 @@ fn change(node: &mut State, what: &What) {
             node.writing = None;
         }
         What::Killed {} => node.role = DOWN,
+        What::Found(disk) => {
+            node.decided = disk.mark;
+            node.disk = disk.clone();
+            node.writing = None;
+        }
+        What::Faults(faults) => node.faults.clone_from(faults),
         What::Role(role) => node.role = role,
         What::Decided(below) => node.decided = *below,
         What::Cut(peers) => node.cut.clone_from(peers),

@@ -11,6 +11,7 @@ fn fold(slots: u64, notable_slot: u64) -> Vec<Value> {
         role: "follows",
         decided: Slot(0),
         cut: Vec::new(),
+        faults: Vec::new(),
         disk: Contents::default(),
         writing: None,
     };

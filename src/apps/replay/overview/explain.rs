@@ -3,17 +3,15 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 use serde_json::json;
 
 use super::rows::SlotRow;
-use super::{Overview, Proposal, SLOTS_MAX, Term, When};
+use super::{History, Overview, Proposal, SLOTS_MAX, Term, When};
 use crate::apps::replay::narration::{self, capital, promises, quoted};
 use crate::node::trace::annotation::{NOOP, Value};
 use crate::node::trace::wording::command_label;
-use crate::paxos::{Ballot, NodeId, Slot};
+use crate::paxos::{NodeId, Slot};
 
 #[derive(Debug, Serialize)]
 struct TermRow {
@@ -54,8 +52,10 @@ impl Overview {
             // A damaged trace may leave a gap of billions.
             let first = next.0.max(proposed.0.saturating_sub(SLOTS_MAX));
             for slot in (first..=proposed.0).map(Slot) {
-                let row = self.slot_row(slot);
-                self.messages.on_row(&row);
+                let row = SlotRow { violations: self.note_violations(slot), ..self.slot_row(slot) };
+                if let Some(value) = &row.value {
+                    self.messages.on_decision(value);
+                }
                 self.table.push(row);
             }
             self.slots.remove(&proposed);
@@ -63,17 +63,18 @@ impl Overview {
     }
 
     fn slot_row(&self, slot: Slot) -> SlotRow {
-        let none = BTreeMap::new();
-        let proposals = self.slots.get(&slot).unwrap_or(&none);
-        let mut decision = proposals.iter().find(|(_, it)| it.voters.len() >= self.quorum());
-        if slot < self.decided {
+        let none = History::default();
+        let history = self.slots.get(&slot).unwrap_or(&none);
+        let proposals = &history.proposals;
+        let mut decisions = history.decisions();
+        if decisions.is_empty() && slot < self.decided {
             // The traces lack the votes of a node that was started without recording.
-            decision = decision.or(proposals.last_key_value());
+            decisions.extend(proposals.last());
         }
-        let decided_in = decision.map(|(ballot, _)| *ballot);
-        let first = proposals.first_key_value();
+        let decision = decisions.last().copied();
+        let first = proposals.first();
         let mut lines = Vec::new();
-        if let Some(term) = self.skipped_in(slot, first.map(|(ballot, _)| *ballot)) {
+        if let Some(term) = self.skipped_in(slot, first) {
             let has_script = term.begin.script_line.is_some();
             let order =
                 if has_script { "the script's skipSlots command" } else { "--leave-slot-empty" };
@@ -88,33 +89,41 @@ impl Overview {
         } else if first.is_none() {
             lines.push("The recording contains no proposal for this slot.".to_owned());
         }
-        let is_new = |(ballot, proposal): &(&Ballot, &Proposal)| {
-            let is_adopted = self.term(**ballot).is_some_and(|term| slot < term.takeover.end);
-            !is_adopted && proposal.voters.len() >= self.quorum()
+        let is_routine = |proposal: &&Proposal| {
+            let is_adopted = self.term(proposal).is_some_and(|term| slot < term.takeover.end);
+            !is_adopted && proposal.decided_step.is_some() && proposal.lost_by.is_empty()
         };
         let has_history = !lines.is_empty() || proposals.len() > 1;
-        let routine = if has_history { None } else { decision.filter(is_new) };
-        for (at, (ballot, proposal)) in proposals.iter().enumerate() {
-            let origin = self.origin(slot, *ballot, proposal, at > 0);
-            lines.push(format!("{origin} {}", self.votes(*ballot, proposal, decided_in)));
+        let routine = if has_history { None } else { decision.filter(is_routine) };
+        for (at, proposal) in proposals.iter().enumerate() {
+            let origin = self.origin(slot, proposal, at > 0);
+            lines.push(format!("{origin} {}", votes(proposal, &decisions)));
+            // Proposals of one value share their losses.
+            let shares_loss = |it: &Proposal| it.text == proposal.text && !it.lost_by.is_empty();
+            if !proposals[at + 1..].iter().any(shares_loss) {
+                lines.extend(self.describe_loss(proposal));
+            }
         }
         SlotRow {
-            t: first.map(|(_, proposal)| proposal.step),
+            t: first.map(|proposal| proposal.step),
             first: slot,
             last: slot,
-            value: decision.map(|(_, proposal)| command_label(&proposal.text)),
-            ballot: decided_in.map(|ballot| ballot.to_string()),
+            value: decision.map(|proposal| command_label(&proposal.text)),
+            ballot: decision.map(|proposal| proposal.ballot.to_string()),
             last_value: None,
             why: lines.join("\n"),
-            routine_in: routine.map(|(ballot, _)| *ballot),
+            violations: Vec::new(),
+            routine_in: routine.map(|proposal| proposal.ballot),
         }
     }
 
-    /// Returns the term whose leader skipped this slot, given the ballot of the slot's first
-    /// proposal. A leader fills its slots in order, so only fault injection leaves a gap.
-    fn skipped_in(&self, slot: Slot, first: Option<Ballot>) -> Option<&Term> {
+    /// Returns the term whose leader skipped this slot, given the slot's first proposal.
+    /// A leader fills its slots in order, so only fault injection leaves a gap.
+    fn skipped_in(&self, slot: Slot, first: Option<&Proposal>) -> Option<&Term> {
         let is_earlier = |term: &&Term| {
-            term.takeover.end <= slot && first.is_none_or(|first| term.takeover.ballot < first)
+            let precedes =
+                |it: &Proposal| term.takeover.ballot < it.ballot && term.begin.step <= it.step;
+            term.takeover.end <= slot && first.is_none_or(precedes)
         };
         let mut earlier = self.terms.iter().filter(is_earlier);
         if let Some(term) = earlier.clone().find(|term| slot < term.proposed_end) {
@@ -125,15 +134,18 @@ impl Overview {
         if is_filled { earlier.next_back() } else { None }
     }
 
-    fn term(&self, ballot: Ballot) -> Option<&Term> {
-        self.terms.iter().rfind(|term| term.takeover.ballot == ballot)
+    /// Returns the term of a proposal. A node that has lost its promise may reuse a ballot.
+    fn term(&self, proposal: &Proposal) -> Option<&Term> {
+        let mut terms = self.terms.iter().filter(|term| term.takeover.ballot == proposal.ballot);
+        terms.clone().rfind(|term| term.begin.step <= proposal.step).or_else(|| terms.next())
     }
 
-    /// Says why the leader of this ballot proposed this value.
-    fn origin(&self, slot: Slot, ballot: Ballot, proposal: &Proposal, is_later: bool) -> String {
+    /// Says why a leader made this proposal.
+    fn origin(&self, slot: Slot, proposal: &Proposal, is_later: bool) -> String {
+        let ballot = proposal.ballot;
         let leader = format!("node {}", ballot.node.0);
         let value = quoted(&proposal.text);
-        let Some(term) = self.term(ballot) else {
+        let Some(term) = self.term(proposal) else {
             return format!("In ballot {ballot}, {leader} proposed {value}.");
         };
         let reporters = term.reporters(|vote| vote.slot == slot && vote.text == proposal.text);
@@ -161,25 +173,24 @@ impl Overview {
             )
         }
     }
+}
 
-    fn votes(&self, ballot: Ballot, proposal: &Proposal, decided_in: Option<Ballot>) -> String {
-        let voters: Vec<NodeId> = proposal.voters.iter().copied().collect();
-        let names = narration::nodes(&voters);
-        let is_majority = voters.len() >= self.quorum();
-        match decided_in {
-            Some(it) if it == ballot && is_majority => {
-                format!(
-                    "{} voted for this value. That is a majority, so it was decided.",
-                    capital(&names)
-                )
-            }
-            Some(it) if it == ballot => {
-                "This value was decided, but some of the votes were not recorded.".to_owned()
-            }
-            _ if voters.is_empty() => "No node voted for this value.".to_owned(),
-            Some(it) if it < ballot => format!("{} voted for this value.", capital(&names)),
-            _ => format!("Only {names} voted for this value. That is not a majority."),
+/// Says who voted for a proposal, and to what effect, given the decisions of its slot.
+fn votes(proposal: &Proposal, decisions: &[&Proposal]) -> String {
+    let voters: Vec<NodeId> = proposal.voters.iter().copied().collect();
+    let names = narration::nodes(&voters);
+    let voted = format!("{} voted for this value.", capital(&names));
+    let follows = |it: &&Proposal| (it.era, it.ballot) < (proposal.era, proposal.ballot);
+    let confirms = decisions.iter().any(|it| follows(it) && it.text == proposal.text);
+    match decisions.iter().position(|it| std::ptr::eq(*it, proposal)) {
+        Some(_) if proposal.decided_step.is_none() => {
+            "This value was decided, but some of the votes were not recorded.".to_owned()
         }
+        Some(0) => format!("{voted} That is a majority, so it was decided."),
+        Some(_) => format!("{voted} That is a majority, so the slot was decided twice."),
+        None if voters.is_empty() => "No node voted for this value.".to_owned(),
+        None if confirms => voted,
+        None => format!("Only {names} voted for this value. That is not a majority."),
     }
 }
 

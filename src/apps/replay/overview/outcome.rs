@@ -1,4 +1,5 @@
-//! The outcome of a run: who runs at its end, whether they are a majority, and what is undecided.
+//! The outcome of a run: what was lost, who runs at the end, which faults remain, and what is
+//! undecided.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,6 +20,52 @@ pub(in crate::apps::replay) struct Finding {
     is_bad: bool,
 }
 
+impl Finding {
+    pub(super) fn bad(text: String) -> Finding {
+        Finding { text, is_bad: true }
+    }
+}
+
+/// The state of the nodes at the end of a run.
+#[derive(Debug, Default)]
+pub(in crate::apps::replay) struct Ending {
+    pub(in crate::apps::replay) running: Vec<NodeId>,
+    pub(in crate::apps::replay) leader: Option<NodeId>,
+    pub(in crate::apps::replay) has_cut_links: bool,
+    /// The nodes whose disks are stalled, and those whose disks ignore fsync.
+    pub(in crate::apps::replay) stalled: Vec<NodeId>,
+    pub(in crate::apps::replay) ignoring_fsync: Vec<NodeId>,
+    /// The nodes that have refused to run after a loss of data, each with its error.
+    pub(in crate::apps::replay) refusals: BTreeMap<NodeId, String>,
+}
+
+impl Ending {
+    /// Returns a sentence for each fault that remains.
+    fn faults(&self) -> Vec<String> {
+        let mut faults = Vec::new();
+        let disk_faults = [
+            (&self.stalled, "is stalled", "are stalled"),
+            (&self.ignoring_fsync, "ignores fsync", "ignore fsync"),
+        ];
+        for (nodes, singular, plural) in disk_faults {
+            if !nodes.is_empty() {
+                let fault = if nodes.len() == 1 { singular } else { plural };
+                faults.push(format!("{} {fault}.", capital(&narration::disks(nodes))));
+            }
+        }
+        for (NodeId(node), error) in &self.refusals {
+            faults.push(format!(
+                "Node {node} refused to restart, because its disk had lost fsynced data. {}",
+                narration::error(error)
+            ));
+        }
+        if self.has_cut_links {
+            faults.push("Some links are still disconnected.".to_owned());
+        }
+        faults
+    }
+}
+
 /// The messages of a script that no slot has decided so far.
 #[derive(Debug, Default)]
 pub(super) struct SentMessages {
@@ -31,9 +78,14 @@ impl SentMessages {
         self.lines.entry(text).or_default().push_back(line);
     }
 
-    /// Removes the message that the slot of this row has decided, if any.
-    pub(super) fn on_row(&mut self, row: &SlotRow) {
-        if let Some(lines) = row.value.as_ref().and_then(|text| self.lines.get_mut(text)) {
+    /// Whether the script has sent this text, decided or not.
+    pub(super) fn has(&self, text: &str) -> bool {
+        self.lines.contains_key(text)
+    }
+
+    /// Removes the message with this text, if there is one.
+    pub(super) fn on_decision(&mut self, text: &str) {
+        if let Some(lines) = self.lines.get_mut(text) {
             lines.pop_front();
         }
     }
@@ -50,19 +102,10 @@ impl SentMessages {
 
 impl Overview {
     /// Returns the outcome. Call it after [`Overview::explain_all`].
-    pub(in crate::apps::replay) fn outcome(
-        &self,
-        running: &[NodeId],
-        leader: Option<NodeId>,
-        has_cut_links: bool,
-    ) -> Vec<Finding> {
-        let mut findings = vec![self.majority(running, leader)];
-        if has_cut_links {
-            findings.push(Finding {
-                text: "Some links are still disconnected.".to_owned(),
-                is_bad: true,
-            });
-        }
+    pub(in crate::apps::replay) fn outcome(&self, ending: &Ending) -> Vec<Finding> {
+        let mut findings = self.losses.findings();
+        findings.push(self.majority(ending));
+        findings.extend(ending.faults().into_iter().map(Finding::bad));
         findings.extend(self.undecided_slots());
         let messages = self.messages.describe();
         if !messages.is_empty() {
@@ -77,15 +120,20 @@ impl Overview {
         findings
     }
 
-    fn majority(&self, running: &[NodeId], leader: Option<NodeId>) -> Finding {
+    fn majority(&self, ending: &Ending) -> Finding {
+        let Ending { running, leader, stalled, .. } = ending;
         let who = match running.len() {
             0 => "no node is running".to_owned(),
             1 => format!("{} is running", narration::nodes(running)),
             _ => format!("{} are running", narration::nodes(running)),
         };
         let is_minority = running.len() < self.quorum();
+        let lacks_disks = running.iter().filter(|it| !stalled.contains(it)).count() < self.quorum();
         let verdict = match leader {
             _ if is_minority => "Without a majority, nothing can be decided".to_owned(),
+            _ if lacks_disks => {
+                "Without a majority of working disks, nothing can be decided".to_owned()
+            }
             Some(leader) => {
                 format!("That is a majority of the cluster, and node {} is the leader", leader.0)
             }
@@ -96,7 +144,7 @@ impl Overview {
             }
         };
         let text = format!("At the end, {who} ({} of {}). {verdict}.", running.len(), self.members);
-        Finding { text, is_bad: is_minority || leader.is_none() }
+        Finding { text, is_bad: lacks_disks || leader.is_none() }
     }
 
     fn undecided_slots(&self) -> Option<Finding> {
@@ -113,7 +161,7 @@ impl Overview {
     }
 }
 
-fn first_few(mut items: Vec<String>) -> String {
+pub(super) fn first_few(mut items: Vec<String>) -> String {
     if items.len() > NAMED_MAX {
         let rest = items.split_off(NAMED_MAX);
         items.push(format!("{} more", rest.len()));

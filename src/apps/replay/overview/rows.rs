@@ -25,9 +25,17 @@ pub(super) struct SlotRow {
     /// The value of the last slot, if the row is folded.
     pub(super) last_value: Option<String>,
     pub(super) why: String,
+    pub(super) violations: Vec<Violation>,
     /// The ballot of a routine slot: one that had a single, new proposal, and was decided by it.
     #[serde(skip)]
     pub(super) routine_in: Option<Ballot>,
+}
+
+/// A broken guarantee of a slot, which the page shows from step `t` on.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Violation {
+    pub(super) t: Option<u64>,
+    pub(super) text: &'static str,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -102,6 +102,7 @@ impl Recorder {
             }
             let cut = cut.clone();
             self.push(t, node, What::Cut(cut));
+            self.show_repetitions_again();
         }
     }
 }

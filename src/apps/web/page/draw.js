@@ -19,6 +19,7 @@ const ROLE_NAMES = {
   campaigns: "candidate",
   leads: "leader",
 };
+const FAULT_NAMES = { stalled: "disk is stalled", ignores_fsync: "disk ignores fsync" };
 
 function make(tag, properties = {}, ...children) {
   const element = Object.assign(document.createElement(tag), properties);
@@ -46,8 +47,8 @@ function updateChildren(element, children) {
   known.slice(children.length).forEach(old => old.remove());
 }
 
-/** Draws the disks. `buttons` returns a node's buttons, if any. `disputed` is a slot with two decided values. */
-function drawGrid(table, cluster, slots, colour, { buttons = () => [], disputed } = {}) {
+/** Draws the disks. `buttons` returns a node's buttons, if any. `violation` returns what is wrong with a slot, if anything. */
+function drawGrid(table, cluster, slots, colour, { buttons = () => [], violation = () => "" } = {}) {
   const head = make("tr", {}, make("td", { className: "who" }));
   for (const slot of slots) head.append(make("th", { className: "slot", scope: "col", textContent: slot }));
   const rows = cluster.nodes.map((node, id) => {
@@ -61,7 +62,8 @@ function drawGrid(table, cluster, slots, colour, { buttons = () => [], disputed 
     const votes = votesFor(cluster, slot), isSure = isDecided(cluster, slot);
     const text = isSure ? "decided" : votes ? `${votes} of ${cluster.nodes.length}` : "";
     const total = { className: isSure ? "sure" : "", textContent: text };
-    foot.append(make("td", slot === disputed ? { className: "disputed", textContent: "decided twice" } : total));
+    const wrong = violation(slot);
+    foot.append(make("td", wrong ? { className: "disputed", textContent: wrong } : total));
   }
   updateChildren(table, [make("thead", {}, head), make("tbody", {}, ...rows), make("tfoot", {}, foot)]);
 }
@@ -76,6 +78,7 @@ function drawNode(node, id, buttons) {
   }));
   const cut = `no link to node${node.cut.length > 1 ? "s" : ""} ${node.cut.join(", ")}`;
   if (node.cut.length) role.append(make("small", { className: "cut", textContent: cut, title: cut }));
+  for (const fault of node.faults) role.append(make("small", { className: "cut", textContent: FAULT_NAMES[fault] }));
   return make("th", { scope: "row" }, make("div", {}, make("span", { className: "id", textContent: id }), role, ...buttons));
 }
 
@@ -95,9 +98,10 @@ function drawOverview(termsBody, slotsBody, { terms, slots }, colour, link) {
   const chip = (text, ballot) => make("bdi", { className: `chip ${colour(ballot)}`, textContent: text });
   termsBody.replaceChildren(...terms.map(({ t, node, ballot, from, until, why }) =>
     make("tr", {}, head(link(`node ${node}`, t)), cell(chip(ballot, ballot)), cell(from), cell(until), cell(why))));
-  slotsBody.replaceChildren(...slots.map(({ t, first, last, value, last_value, ballot, why }) => make("tr", {},
+  slotsBody.replaceChildren(...slots.map(({ t, first, last, value, last_value, ballot, violations, why }) => make("tr", {},
     head(link(first === last ? `${first}` : `${first} to ${last}`, t)),
-    cell(value === null ? "not decided" : chip(value, ballot), ...last_value === null ? [] : [" to ", chip(last_value, ballot)]),
+    cell(value === null ? "not decided" : chip(value, ballot), ...last_value === null ? [] : [" to ", chip(last_value, ballot)],
+      ...violations.slice(-1).map(({ text }) => make("p", { className: "disagreement", textContent: text }))),
     cell(why))));
 }
 
@@ -135,7 +139,7 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
     // A step without messages and waits has no column of its own, and no room for its time.
     if (index && !step.brief && place(index) === place(index - 1)) return;
     const since = step.at - before;
-    before = step.at;
+    before = step.at ?? before;
     if (place(index) < first || index > now) return;
     if (step.at !== null && !step.brief && index) {
       draw("text", { x: x(index), y: 14, "text-anchor": "middle" }, `+${elapsed(since)}`);

@@ -1,7 +1,5 @@
 // The live view: steps arrive while the nodes run, and buttons break the nodes.
 
-const STEPS_MAX = 1500, STEPS_KEPT = 1000;
-
 /** The sentences with which the way of a single line begins and ends. */
 const SENT_ONE = "You sent one message.", DECIDED_ONE = "Your message is decided and acknowledged.";
 
@@ -24,7 +22,7 @@ buttonsOf = id => {
   const node = now.nodes[id];
   if (!now.may_press || !node) return [];
   const { is_up, is_paused, is_cut } = node, of = text => ({ ariaLabel: `${text} node ${id}` });
-  return [make("span", { className: "acts" },
+  return [make("span", { className: "acts", role: "group", ariaLabel: `Node ${id}`, tabIndex: -1 },
     is_up ? button("Kill", { kill: id }, of("Kill")) : button("Start", { start: id }, of("Start")),
     is_paused ? button("Resume", { resume: id }, of("Resume")) : button("Pause", { pause: id }, { disabled: !is_up, ...of("Pause") }),
     is_cut ? button("Connect", { connect: id }, of("Connect")) : button("Isolate", { cut_off: id }, of("Isolate")),
@@ -113,7 +111,8 @@ function follow(isOn) {
 onVisit = () => follow(index === scene.steps.length - 1);
 KEYS[" "] = () => isFollowing && !slowUntil ? follow(false) : KEYS.End();
 KEYS.End = () => { slowUntil = undefined; go(Infinity); follow(true); };
-for (let id = 0; id < 10; id++) KEYS[id] = () => $("grid").querySelectorAll(".acts")[id]?.querySelector("button").focus();
+// A digit selects the group of a node's buttons. A selected button would take the space bar.
+for (let id = 0; id < 10; id++) KEYS[id] = () => $("grid").querySelectorAll(".acts")[id]?.focus();
 const pressBeside = name => () => {
   const acts = document.activeElement.closest(".acts");
   [...acts?.children ?? []].find(child => child.textContent === name)?.click();
@@ -148,22 +147,31 @@ setInterval(() => {
   }
 }, 120);
 
-function addLines(text) {
-  const { steps } = scene;
+function addMoments(steps, text) {
   for (const line of text.split("\n")) if (line) addMoment(steps, JSON.parse(line));
-  if (steps.length > STEPS_MAX) {
-    const first = steps.findIndex((step, at) => at >= steps.length - STEPS_KEPT && isWhole(step));
-    if (first > 0) {
-      steps.splice(0, first);
-      [...$("steps").children].slice(0, first).forEach(item => item.remove());
-      index = Math.max(0, index - first);
-    }
-  }
+}
+
+/** Replaces the old steps with the numbers from `first` to `last`, as the demo has done. */
+function omit({ first, last, lines: text }) {
+  const { steps } = scene, items = [...$("steps").children], gap = [];
+  addMoments(gap, text);
+  const from = steps.findIndex(({ t }) => t >= first), end = steps.findIndex(({ t }) => t > last);
+  steps.splice(from, end - from, ...gap);
+  items[end].before(...gap.map(itemOf));
+  items.slice(from, end).forEach(item => item.remove());
+  index = index >= end ? index - (end - from) + gap.length : Math.min(index, from);
+}
+
+function addLines(text, omitted = []) {
+  addMoments(scene.steps, text);
+  // `omit` needs an entry in the list for each step.
+  if (omitted.length) countSteps();
+  omitted.forEach(omit);
   countSteps();
   if (!isFollowing) show(index);
 }
 
-function receive({ all, more, state, proof, key_events }) {
+function receive({ all, more, omitted, state, proof, key_events }) {
   if (all !== undefined) {
     scene.steps.length = 0;
     $("steps").replaceChildren();
@@ -171,7 +179,7 @@ function receive({ all, more, state, proof, key_events }) {
     addLines(all);
     if (scene.steps.length) show(scene.steps.length - 1);
   }
-  if (more) addLines(more);
+  if (more) addLines(more, omitted);
   scene.key_events = key_events ?? scene.key_events;
   drawKeyEvents();
   if (state) {

@@ -46,7 +46,7 @@ function counterpart({ steps, correct }, index) {
 /** The cluster before the first step. */
 function emptyCluster(count = 0) {
   const emptyDisk = () => ({ promised: null, mark: 0, trimmed: 0, cells: new Map() });
-  const node = () => ({ role: "follows", decided: 0, cut: [], disk: emptyDisk(), writing: null, doubtful: null });
+  const node = () => ({ role: "follows", decided: 0, cut: [], faults: [], disk: emptyDisk(), writing: null, doubtful: null });
   return { nodes: Array.from({ length: count }, node), decided: new Set() };
 }
 
@@ -69,9 +69,9 @@ function clusterAt(steps, index) {
 
 function clusterOf(frame) {
   const cluster = emptyCluster(frame.length);
-  frame.forEach(({ role, decided, cut, disk, writing }, id) => {
+  frame.forEach(({ role, decided, cut, faults, disk, writing }, id) => {
     const node = cluster.nodes[id], isDown = role === "down";
-    Object.assign(node, { role, cut, decided: isDown ? disk.mark : decided });
+    Object.assign(node, { role, cut, faults, decided: isDown ? disk.mark : decided });
     node[isDown ? "doubtful" : "writing"] = writing;
     write(node.disk, disk);
   });
@@ -95,6 +95,13 @@ function changeNode(cluster, node, moment) {
     node.disk.cells.clear();
     write(node.disk, moment.started);
     Object.assign(node, { role: "follows", decided: node.disk.mark, doubtful: null });
+  } else if ("found" in moment) {
+    node.disk.cells.clear();
+    write(node.disk, moment.found);
+    noteDecided(cluster, moment.found);
+    Object.assign(node, { decided: node.disk.mark, doubtful: null });
+  } else if ("faults" in moment) {
+    node.faults = moment.faults;
   } else if ("role" in moment) {
     node.role = moment.role;
   } else if ("decided" in moment) {
@@ -128,6 +135,13 @@ function votesFor(cluster, slot) {
   return Math.max(0, ...ballots.map(one => ballots.filter(other => other === one).length));
 }
 
+/** What is wrong with a slot at the step with the number `t`, if anything: "lost" or "decided twice". */
+function violationOf({ disagreement, overview }, slot, t) {
+  if (slot === disagreement?.slot && t >= disagreement.t) return "decided twice";
+  const row = overview?.slots.find(({ first, last }) => first <= slot && slot <= last);
+  return row?.violations.findLast(violation => violation.t <= t)?.text;
+}
+
 /** What the page shows in one cell. `is` names the state: see `STATES` in draw.js. */
 function cellOf(node, slot) {
   const change = (node.writing ?? node.doubtful)?.cells.find(cell => cell[0] === slot);
@@ -140,7 +154,7 @@ function cellOf(node, slot) {
 }
 
 /** The disks that a moment shows, or the changes to them. */
-const disksOf = ({ wrote, started, frame }) => frame?.map(node => node.disk) ?? [wrote ?? started ?? { cells: [] }];
+const disksOf = ({ wrote, started, found, frame }) => frame?.map(node => node.disk) ?? [wrote ?? started ?? found ?? { cells: [] }];
 
 /** The number of slots that a scene uses. */
 function slotsOf(steps) {

@@ -85,13 +85,16 @@ function countSteps() {
   ballots = [...new Set([...ballots, ...ballotsOf(both)])];
   document.body.classList.toggle("timed", isTimed);
   $("track").max = steps.length - 1;
-  $("steps").append(...steps.slice($("steps").children.length).map(step => {
-    const isDeath = scene.overview && step.moments.some(moment => "killed" in moment);
-    const isFold = scene.overview && step.brief;
-    const item = make("li", { className: isDeath ? "death" : isFold ? "fold" : "" }, ...textOf(step));
-    item.addEventListener("click", () => visit([...$("steps").children].indexOf(item)));
-    return item;
-  }));
+  $("steps").append(...steps.slice($("steps").children.length).map(itemOf));
+}
+
+/** A step's entry in the list of events. */
+function itemOf(step) {
+  const isDeath = scene.overview && step.moments.some(moment => "killed" in moment);
+  const isFold = scene.overview && step.brief;
+  const item = make("li", { className: isDeath ? "death" : isFold ? "fold" : "" }, ...textOf(step));
+  item.addEventListener("click", () => visit([...$("steps").children].indexOf(item)));
+  return item;
 }
 
 /** Adds the list of the latest faults, elections and recoveries, which only a live run has. */
@@ -108,7 +111,6 @@ function openKeyEvents() {
   $("steps").parentElement.removeAttribute("tabindex");
   $("key-list").addEventListener("click", ({ target, detail }) => {
     if (!target.matches("button")) return;
-    // Under heavy load, a later summary replaces the step.
     visit(scene.steps.findIndex(({ t }) => t >= Number(target.value)));
     if (detail > 0) target.blur();
   });
@@ -118,11 +120,8 @@ function openKeyEvents() {
 function drawKeyEvents() {
   // An event arrives shortly before its step.
   const shown = scene.key_events.filter(({ t }) => t <= scene.steps.at(-1)?.t);
-  updateChildren($("key-list"), shown.map(({ t, kind, text }) => {
-    const disabled = t < scene.steps[0].t;
-    const title = disabled ? "This step is too old to show" : "Go to this step";
-    return make("li", {}, make("button", { type: "button", className: kind, textContent: text, value: t, disabled, title }));
-  }));
+  updateChildren($("key-list"), shown.map(({ t, kind, text }) =>
+    make("li", {}, make("button", { type: "button", className: kind, textContent: text, value: t, title: "Go to this step" }))));
 }
 
 function turnTo(link, other, text) {
@@ -145,7 +144,7 @@ function show(number) {
   const cluster = clusterAt(scene.steps, index), step = scene.steps[index];
   document.body.classList.toggle("crowded", cluster.nodes.length > ROOMY_NODES_MAX);
   const shown = slotsToShow(cluster), isLost = step.t >= scene.disagreement?.t;
-  drawGrid($("grid"), cluster, shown, colour, { buttons: buttonsOf, disputed: isLost ? scene.disagreement.slot : undefined });
+  drawGrid($("grid"), cluster, shown, colour, { buttons: buttonsOf, violation: slot => violationOf(scene, slot, step.t) });
   $("verdict").hidden = !isLost;
   $("verdict").textContent = isLost ? scene.disagreement.sentence : "";
   if (scene.correct) {

@@ -64,7 +64,8 @@ pub(super) async fn check() -> Result<(), Failed> {
     live.end().await
 }
 
-/// Fails if a wiped node that waits for its peers shows its old votes, or counts as up.
+/// Fails if a wiped node that waits for its peers shows its old votes, counts as up, or is labeled
+/// as down or as a follower.
 pub(super) async fn wiped() -> Result<(), Failed> {
     let (live, browser) = open()?;
     press(&browser, &["Kill node 3", "Kill node 4", "Wipe the disk of node 2"])?;
@@ -72,8 +73,10 @@ pub(super) async fn wiped() -> Result<(), Failed> {
     browser.sees(row, "no promise")?;
     browser.wait_for(&format!("!document.querySelector('{row} td:not(.free)')"))?;
     browser.sees("#news", "2 of 5 nodes are up; wiped node 2 is waiting")?;
+    browser.sees(&format!("{row} .role"), "waiting")?;
     click(&browser, "Start all")?;
     browser.sees(&format!("{row} .decided"), "")?;
+    browser.wait_for(&format!("document.querySelector('{row}').matches('.follows, .leads')"))?;
     drop(browser);
     live.end().await
 }
@@ -113,17 +116,16 @@ pub(super) async fn pre_votes() -> Result<(), Failed> {
     let count = || Ok::<_, Failed>(browser.run("return steps.children.length")?.as_u64());
     let before = count()?.ok_or("a count")?;
     sleep(Duration::from_secs(4));
-    // The second node may not have finished its three rounds.
-    assert!(count()? <= Some(before + 12), "{before} steps, and then {:?}", count()?);
+    // The nodes may not have finished the rounds that the page shows.
+    assert!(count()? <= Some(before + 30), "{before} steps, and then {:?}", count()?);
 
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("run.html");
     fs::write(&path, Http::new(&live.address).fetch("GET /run.html", "")?.body)?;
     browser.go(&format!("file://{}", path.display()))?;
     browser.click("#key-events .fault")?;
-    // A busy machine may replace the step with a summary.
     let current = "document.querySelector('#steps [aria-current]').textContent";
-    browser.wait_for(&format!("/You killed node 4|too many to show/.test({current})"))?;
+    browser.wait_for(&format!("/You killed node 4/.test({current})"))?;
     drop(browser);
     live.end().await
 }
@@ -148,7 +150,6 @@ pub(super) async fn buttons() -> Result<(), Failed> {
     let before = places()?;
     click(&browser, "Kill the leader mid-write")?;
     browser.sees("#steps", "The node dies before sending its Accept to nodes")?;
-    // The next leader may ask all nodes before the demo has noticed the death.
     browser.wait_for(r"/asks node \d to accept/.test(steps.textContent)")?;
 
     click(&browser, "Start all")?;
@@ -163,6 +164,112 @@ pub(super) async fn buttons() -> Result<(), Failed> {
         browser.sees("#news", "That button needs a leader")?;
     }
     assert_eq!(places()?, before);
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if the election that a death causes is listed or drawn before that death.
+pub(super) async fn death_first() -> Result<(), Failed> {
+    let (live, browser) = open()?;
+    for (button, death) in
+        [("Kill the leader mid-write", "killed mid-write"), ("Kill the leader", "You killed")]
+    {
+        click(&browser, button)?;
+        let events = "[...document.querySelectorAll('#key-list button')]";
+        let at = format!("{events}.findIndex(it => it.textContent.includes('{death}'))");
+        browser.wait_for(&format!("{at} > 0"))?;
+        // The list has the newest event first.
+        browser.run(&format!("{events}[{at} - 1].click()"))?;
+        browser.sees("#steps [aria-current]", "becomes the leader")?;
+        assert_eq!(browser.run("return grid.querySelectorAll('tr.leads').length")?, 1);
+        click(&browser, "Back to live")?;
+        browser.wait_for("news.textContent.includes('is the leader')")?;
+    }
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if the space bar presses the button of the node that a digit has selected.
+pub(super) async fn space() -> Result<(), Failed> {
+    const LEFT: char = '\u{e012}';
+    let (live, browser) = open()?;
+    for (keys, next) in [("4k", "Start"), ("s", "Kill")] {
+        browser.press(keys)?;
+        browser.sees(&format!("[aria-label='{next} node 4']"), next)?;
+    }
+    browser.press(&LEFT.to_string())?;
+    browser.sees("#play", "Back to live")?;
+    browser.press(" ")?;
+    browser.sees("#play", "Freeze view")?;
+    browser.sees("#news", "5 of 5")?;
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if each unanswered request of a wiped node adds a step.
+pub(super) async fn rejoins() -> Result<(), Failed> {
+    let (live, browser) = open()?;
+    click(&browser, "0")?;
+    press(&browser, &["Isolate node 4", "Wipe the disk of node 4"])?;
+    // The node may get its answers before it is isolated again, and then needs another wipe.
+    let outcomes = "/Rejoin message. The repetitions are not shown|the other nodes reported/g";
+    let seen = format!("(steps.textContent.match({outcomes}) ?? [])");
+    for wipes in 1.. {
+        browser.wait_for(&format!("{seen}.length >= {wipes}"))?;
+        if browser.run(&format!("return {seen}.at(-1).startsWith('Rejoin')"))? == true {
+            break;
+        }
+        assert!(wipes < 20, "the node always recovers");
+        press(&browser, &["Wipe the disk of node 4"])?;
+    }
+    browser.sees("#grid tbody tr:nth-child(5) .role", "waiting")?;
+    let count = || browser.run("return steps.textContent.split('permission to rejoin').length");
+    let before = count()?.as_u64().ok_or("a count")?;
+    sleep(Duration::from_secs(3));
+    // The node asks ten times per second. Each change of a link shows three more requests.
+    assert!(count()?.as_u64() <= Some(before + 6), "{before} steps, and then {}", count()?);
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if routine steps push a listed event out of an open page or a reloaded one, or if the page
+/// keeps all of them.
+pub(super) async fn old_event() -> Result<(), Failed> {
+    let (live, browser) = open()?;
+    press(&browser, &["Kill node 4"])?;
+    click(&browser, "10")?;
+    browser.run(
+        "window.added = 0;
+         new MutationObserver(changes => changes.forEach(it => added += it.addedNodes.length))
+            .observe(steps, { childList: true })",
+    )?;
+    // A busy machine may need more than one timeout for all of these steps.
+    let has_gap = "steps.textContent.includes('Steps without a key event are omitted here.')";
+    for count in (100..=3000).step_by(100) {
+        browser.wait_for(&format!("added >= {count} || {has_gap}"))?;
+    }
+    click(&browser, "0")?;
+    for is_reloaded in [false, true] {
+        if is_reloaded {
+            browser.go(&format!("http://{}/", live.address))?;
+        }
+        browser.wait_for(has_gap)?;
+        click(&browser, "You killed node 4.")?;
+        browser.sees("#steps [aria-current]", "You killed node 4.")?;
+    }
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if the check is listed as the user's kills and five recoveries, or without its result.
+pub(super) async fn check_event() -> Result<(), Failed> {
+    let (live, browser) = open()?;
+    check_disks(&browser)?;
+    click(&browser, "Close")?;
+    browser.sees("#key-list .recovery", "You checked the disks. Nothing was lost")?;
+    browser.sees("#news", "is the leader. 5 of 5")?;
+    let listed = browser.run("return document.querySelector('#key-list').textContent")?.to_string();
+    assert!(!listed.contains("killed") && !listed.contains("recovered"), "{listed}");
     drop(browser);
     live.end().await
 }

@@ -1,10 +1,11 @@
 //! Tests of the explanations, with the events of three nodes.
 
 use super::*;
+use crate::apps::replay::overview::Ending;
 use crate::node::trace::annotation::{Annotation, Details};
 use crate::node::trace::{Line, Written};
-use crate::paxos::Takeover;
 use crate::paxos::testing::ballot;
+use crate::paxos::{Ballot, Takeover};
 
 const WHEN: When = When { step: 1, us: 0, script_line: None };
 
@@ -145,17 +146,45 @@ fn the_outcome_names_what_is_undecided() {
         "Sent, but not decided: \u{201c}a\u{201d} (line 4).",
     ];
     let expected = texts.map(|text| json!({ "text": text, "is_bad": true }));
-    assert_eq!(json!(overview.outcome(&[NodeId(0)], Some(NodeId(0)), false)), json!(expected));
+    let ending = Ending { running: vec![NodeId(0)], leader: Some(NodeId(0)), ..Ending::default() };
+    assert_eq!(json!(overview.outcome(&ending)), json!(expected));
 }
 
 /// Fails if a run without a leader, or with cut links, ends with good news.
 #[test]
 fn the_outcome_warns_if_requests_may_wait() {
     let flags = |leader, has_cut_links| {
-        let outcome = Overview::new(3).outcome(&[0, 1, 2].map(NodeId), leader, has_cut_links);
+        let running = [0, 1, 2].map(NodeId).into();
+        let ending = Ending { running, leader, has_cut_links, ..Ending::default() };
+        let outcome = Overview::new(3).outcome(&ending);
         outcome.iter().map(|finding| json!(finding)["is_bad"] == true).collect::<Vec<_>>()
     };
     assert_eq!(flags(Some(NodeId(0)), false), [false, false]);
     assert_eq!(flags(Some(NodeId(0)), true), [false, true]);
     assert_eq!(flags(None, false), [true]);
+}
+
+/// Two disks lose a decided value and their promises. The same ballot decides a different value.
+/// Fails if the second proposal passes for the first, or if its message counts as undecided.
+#[test]
+fn a_reused_ballot_can_decide_a_slot_twice() {
+    let mut overview = Overview::new(3);
+    overview.expect_message(1, "a".to_owned());
+    overview.expect_message(2, "b".to_owned());
+    elect(&mut overview, ballot(1, 1), 0, &[]);
+    vote(&mut overview, &[0, 1], &details(ballot(1, 1), &[(0, "a")]));
+    overview.record_annotation(WHEN, NodeId(1), Annotation::DecidedBelow(Slot(1)));
+    for node in [0, 1].map(NodeId) {
+        overview.record_ignored_fsync(node);
+        assert!(overview.record_power_failure(WHEN, node, Slot(0), &[]).is_some());
+    }
+    elect(&mut overview, ballot(1, 1), 0, &[]);
+    vote(&mut overview, &[0, 1], &details(ballot(1, 1), &[(0, "b")]));
+    overview.explain_all();
+    assert_eq!(overview.table.rows[0].value.as_deref(), Some("b"));
+    let outcome = json!(overview.outcome(&Ending::default())).to_string();
+    let outcome = outcome.replace(['\u{201c}', '\u{201d}'], "'");
+    assert!(outcome.contains("An acknowledged message was lost: 'a' (slot 0)."), "{outcome}");
+    assert!(outcome.contains("Slot 0 ('a', and then 'b') was decided twice."), "{outcome}");
+    assert!(!outcome.contains("not decided"), "{outcome}");
 }
