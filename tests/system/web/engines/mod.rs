@@ -26,17 +26,22 @@ pub(crate) fn tests() -> Vec<Trial> {
             &with_nginx(Chromium),
             reconnects::blocked,
         ),
+        test_if(
+            "web::engines::firefox::a_proxy_error_opens_no_socket",
+            &with_nginx(Firefox),
+            reconnects::behind_proxy,
+        ),
         test_in(WebKit, "back_reconnects_during_an_outage", reconnects::back),
         test_in(WebKit, "the_outage_status_fits_a_phone", layout::status),
         test_in(WebKit, "moderation_labels_do_not_overlap", layout::moderation),
         test_in(WebKit, "the_live_view_shrinks_with_its_window", layout::live_grid),
         test_in(WebKit, "key_events_are_underlined", layout::key_events),
     ];
-    for engine in [Chromium, WebKit] {
-        tests.push(test_in(engine, "a_user_joins_posts_votes_hides_and_exports", journey::journey));
-    }
     for engine in [Chromium, Firefox, WebKit] {
-        tests.push(test_in(engine, "an_outage_fails_one_socket_per_gateway", reconnects::outage));
+        tests.extend([
+            test_in(engine, "a_user_joins_posts_votes_hides_and_exports", journey::journey),
+            test_in(engine, "an_outage_fails_one_socket_per_gateway", reconnects::outage),
+        ]);
     }
     tests
 }

@@ -54,6 +54,19 @@ pub(super) async fn outage(engine: Engine) -> Result<(), Failed> {
     receives(&browser, &site.cluster, "welcome back")
 }
 
+/// Fails if the page takes a proxy's error for a response of the gateway, or does not explain it.
+pub(super) async fn behind_proxy() -> Result<(), Failed> {
+    let site = Site::start().await?;
+    let gateway = site.gateway(0, "")?;
+    let _nginx = nginx(site.cluster.folder(), &proxy(&site, ""), site.port(1)).await?;
+    let browser = watch(Engine::Firefox, &site, 1)?;
+    drop(gateway);
+    assert_sockets_fail_once(&browser)?;
+    browser.sees("#cause", "The proxy cannot reach the gateway.")?;
+    let _gateway = site.gateway(0, "")?;
+    receives(&browser, &site.cluster, "welcome back")
+}
+
 /// Fails if the page waits forever for a probe that a proxy drops, although sockets work.
 pub(super) async fn blocked() -> Result<(), Failed> {
     let site = Site::start().await?;
