@@ -4,6 +4,7 @@ import { $, badge, button, carefulButton, make, onSubmit } from "./dom.js";
 import { bytes, split } from "./session.js";
 import { announce } from "./status.js";
 import { choicesOf, ofResult, ofTime, ofVotes, quoted, shares } from "./texts.js";
+import { hasVotedHere } from "./users.js";
 
 const [QUESTION_BYTES, CHOICES, CHOICE_BYTES] = [1024, 8, 128];
 
@@ -71,6 +72,17 @@ class Card {
       make("p", { className: "actions" }, project, ...hideButton(poll, on.act), this.close));
   }
 
+  /** Takes the gateway's report of the poll. */
+  update(poll) {
+    // Until the gateway has checked the name, the page knows more. A vote is checked when it is sent.
+    const { mine, why, answered, choice } = poll.unchecked
+      ? this.poll ?? { mine: true, answered: hasVotedHere(poll.id) }
+      : poll;
+    if (poll.answered) delete this.counted;
+    this.poll = { ...poll, mine, why, answered, choice };
+    this.endsAt = poll.left === null ? null : Date.now() + poll.left;
+  }
+
   /** Draws the poll, with the person's own actions that have no answer yet. */
   draw(actions, hasName) {
     const { poll } = this;
@@ -88,7 +100,7 @@ class Card {
     });
     const voted = waiting === undefined
       ? "You have voted."
-      : "Your vote is queued in this tab until it can be sent.";
+      : "Your vote is queued in this tab. It counts only if it is sent before the poll ends.";
     const why = isAsked ? "" : poll.why ?? "";
     this.own.textContent = hasVoted ? voted : why;
     const of = ofVotes(poll);
@@ -193,15 +205,14 @@ export class Polls {
         $("open").append(this.cards.get(poll.id).element);
         announce(`Poll opened: ${poll.question}`);
       }
-      const endsAt = poll.left === null ? null : Date.now() + poll.left;
-      Object.assign(this.cards.get(poll.id), { poll, endsAt });
+      this.cards.get(poll.id).update(poll);
     }
     $("polls-number").textContent = open.length || "";
     this.drawPast(past);
     $("all-results").hidden = !past.length;
     this.draw();
     const waits = poll => this.cards.get(poll.id).canVote;
-    this.on.waiting(open.filter(waits), news.filter(waits));
+    this.on.waiting(open.filter(waits), news.filter(poll => waits(poll) && !poll.unchecked));
   }
 
   /** Draws the last results. Unchanged ones stay, since a button in them may have the focus. */
@@ -220,10 +231,10 @@ export class Polls {
     }
   }
 
-  /** Keeps a counted vote on its card until the gateway's next report has it. */
+  /** Keeps a counted vote on its card until a report has it. A moderator can delete it later. */
   onVoted([id, choice]) {
     const card = this.cards.get(id);
-    if (card) card.counted = choice;
+    if (card && !card.poll.answered) card.counted = choice;
   }
 
   /** Sets the person's name, and the actions that have no answer yet. */

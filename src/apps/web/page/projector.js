@@ -96,7 +96,7 @@ export class Projector {
   drawOutage() {
     const outage =
       this.outage || (this.arePollsSilent ? "The poll service is not responding." : "");
-    const text = outage && `${outage} Votes are queued.`;
+    const text = outage && `${outage} Queued votes count only if the poll is still open after the outage.`;
     if (text === $("projected-outage").textContent) return;
     $("projected-outage").textContent = text;
     $("projected-outage").hidden = !outage;

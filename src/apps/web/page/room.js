@@ -13,7 +13,7 @@ import { Polls } from "./polls.js";
 import { Projector } from "./projector.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
-import { Session, VERSION } from "./session.js";
+import { Session, VERSION, randomId } from "./session.js";
 import { Status, announce, dismiss, notify, succeed } from "./status.js";
 import { browser, missedSignOut, tab } from "./storage.js";
 import { ofAction, ofChange, ofSuccess, quoted } from "./texts.js";
@@ -136,6 +136,7 @@ const on = {
   you(you) {
     adoptLog();
     recordUse(session.log, you.claim);
+    recordVotes(you.claim);
     entry.onYou(you);
     sendDue();
     reading.askIfEmpty();
@@ -175,7 +176,7 @@ const on = {
     const action = session.onDone(id);
     if (!action) return;
     if (why) report(action, `was rejected. ${why}`);
-    else if (action.vote) polls.onVoted(action.vote);
+    else if (action.vote) onVoted(action.vote);
     else if ("block_author" in action) succeed(ofSuccess(action));
     const outcome = why
       ? `${ofAction(action)} was rejected. ${why}`
@@ -299,11 +300,24 @@ function hasName(onNamed) {
 /** Submits an action. Returns false if the person must choose a name first. */
 function act(action) {
   if ((action.vote || action.ask) && !hasName()) return false;
-  // The record comes first, since the person can sign out before the answer.
-  if (action.vote) recordUse(session.log, entry.you.claim, action.vote[0]);
   session.act(action);
+  recordVotes(entry.you.claim);
   sendDue();
   return true;
+}
+
+/** Records the queued votes, since the person can sign out before their answers. A page that was
+ * loaded during an outage learns its claim only after the vote. */
+function recordVotes(claim) {
+  for (const { action } of session.actions) {
+    if (action.vote) recordUse(session.log, claim, action.vote[0]);
+  }
+}
+
+function onVoted(vote) {
+  polls.onVoted(vote);
+  // The log does not reveal who has voted, so other tabs must ask for the person's votes again.
+  if (room.all) browser.set("voted", randomId());
 }
 
 function sendDue() {
@@ -384,6 +398,7 @@ document.addEventListener("visibilitychange", () => {
   link.hurry();
 });
 addEventListener("online", () => link.hurry());
+browser.watch("voted", () => isAdmitted && reconnect());
 
 // The end of the page. The next page of this tab goes on with all that has no answer.
 addEventListener("beforeunload", event => {

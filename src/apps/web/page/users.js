@@ -21,6 +21,9 @@ export const earlierUsers = () => read().earlier;
 /** Returns the claims of all names that the person has used in this browser. */
 export const ownClaims = () => read().present.map(it => it.claim);
 
+/** Returns whether the person has submitted a vote in this poll from this browser. */
+export const hasVotedHere = poll => read().present.some(it => it.polls.includes(poll));
+
 /** Records that the person has this claim, and has voted under it in this poll, if one is given. */
 export function recordUse(log, claim, poll) {
   if (!Number.isInteger(claim)) return;

@@ -332,6 +332,9 @@ pub(super) struct OpenPoll {
     pub(super) voted: u64,
     /// The remaining time in milliseconds.
     pub(super) left: Option<u64>,
+    /// Whether the user's name still waits for its check, as during an outage. Until then, `mine`,
+    /// `why`, `answered` and `choice` describe a user without a name.
+    pub(super) unchecked: bool,
     /// Whether this user may vote in the poll.
     pub(super) mine: bool,
     /// The reason why this user may not vote.

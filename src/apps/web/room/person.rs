@@ -46,6 +46,8 @@ const NEW_SECRET: &str =
 #[derive(Clone, Debug, Default)]
 pub(super) struct Person {
     pub(super) name: Option<String>,
+    /// Whether the name in the page's hello waits for its check.
+    pub(super) awaits_name: bool,
     /// The hash that identifies the browser.
     pub(super) browser: [u8; 32],
     pub(super) claim: Option<ClaimId>,
@@ -149,7 +151,9 @@ impl<'a> UserActions<'a> {
             "" => self.check_earlier_users().await,
             _ => self.take_name(name, false, !is_elsewhere).await,
         };
-        self.person.send_if_modified(|person| mem::take(&mut person.awaits_restrictions));
+        self.person.send_if_modified(|person| {
+            mem::take(&mut person.awaits_restrictions) | mem::take(&mut person.awaits_name)
+        });
         self.report(outcome).await;
         loop {
             let (admission, secret) = (&self.hub.admission, self.moderator_secret);

@@ -20,6 +20,7 @@ use super::person::Person;
 use super::text::shown;
 use crate::cluster::Cluster;
 use crate::services::all::client::RoomClient;
+use crate::services::all::messages::PAGE_POLLS_MAX;
 use crate::services::all::{self, Query};
 use crate::services::poll::client::{PollClient, Terms};
 use crate::services::poll::messages::NAMES_MAX;
@@ -134,6 +135,7 @@ impl Polls {
                 asked: snapshot.present.max(poll.voted),
                 voted: poll.voted,
                 left: poll.closes_ms.map(|closes| closes.saturating_sub(now)),
+                unchecked: person.awaits_name,
                 mine: why.is_none(),
                 why,
                 answered: choice.is_some(),
@@ -153,6 +155,7 @@ impl Polls {
                 asked: poll.asked(),
                 voted: poll.voted(),
                 left: poll.closes_ms.map(|closes| closes.saturating_sub(now)),
+                unchecked: person.awaits_name,
                 mine: why.is_none(),
                 why,
                 answered: own.is_some_and(Option::is_some),
@@ -220,7 +223,7 @@ impl Polls {
         }
         let joined = client.joined().await.ok()?;
         let open = self.of_room(&Query::OpenPolls).await?;
-        let mut newest = self.of_room(&Query::Polls { before: None }).await?;
+        let mut newest = self.with_results(None, PAST_MAX).await?;
         // The newest polls are those that opened last. An older one can have the latest result.
         for id in &past.shown_of_room {
             if open.iter().chain(&newest).all(|poll| poll.id != *id) {
@@ -242,6 +245,25 @@ impl Polls {
         room.0.within(QUERY_TIMEOUT, room.polls(query)).await?.ok()
     }
 
+    /// Returns the room's polls below an id, newest first, until `count` of them are closed. Open
+    /// polls can fill whole pages.
+    async fn with_results(
+        &self,
+        mut before: Option<PollId>,
+        count: usize,
+    ) -> Option<Vec<all::Poll>> {
+        let mut polls = Vec::new();
+        loop {
+            let page = self.of_room(&Query::Polls { before }).await?;
+            let is_last = page.len() < PAGE_POLLS_MAX;
+            polls.extend(page);
+            if is_last || polls.iter().filter(|poll| poll.outcome.is_some()).count() >= count {
+                return Some(polls);
+            }
+            before = polls.last().map(|poll| poll.id);
+        }
+    }
+
     /// Returns a page of closed polls and the cursor of the next page, and waits out an outage. The
     /// room's polls come before those of the poll service.
     pub(super) async fn results(&self, before: Option<u64>) -> (Vec<PastPoll>, Option<u64>) {
@@ -257,7 +279,7 @@ impl Polls {
         let Some(client) = &self.client else { return Some((Vec::new(), None)) };
         let end = self.snapshot.borrow().last.0 + 1;
         if before.unwrap_or(0) < self.offset {
-            let polls = self.of_room(&Query::Polls { before: before.map(PollId) }).await?;
+            let polls = self.with_results(before.map(PollId), 1).await?;
             let next = polls.last().map(|poll| poll.id.0).filter(|id| *id > 1);
             let next = next.or((end > 1).then_some(end + SERVICE_IDS));
             return Some((polls.iter().filter_map(room_result).collect(), next));

@@ -118,8 +118,9 @@ impl AdmittedPage<'_> {
         let (poll_queries, asked_of_polls) = mpsc::channel(4);
         let browser = visitor.key.0;
         let awaits_restrictions = !visitor.earlier_users.is_empty();
-        let person =
-            watch::Sender::new(Person { browser, awaits_restrictions, ..Person::default() });
+        let awaits_name = visitor.login.is_some() || !hello.name.is_empty();
+        let person = Person { browser, awaits_name, awaits_restrictions, ..Person::default() };
+        let person = watch::Sender::new(person);
         let actions = UserActions::new((hub, visitor), &person, &out, to_voter);
         let polls = hub.clusters.polls.as_ref();
         let mut voter = polls.map(|cluster| Voter::new((cluster, &hub.polls), browser, &out));

@@ -36,6 +36,7 @@ mod sign_in;
 mod sign_out;
 mod unread;
 mod unsent;
+mod votes;
 
 use person::Person;
 
@@ -96,6 +97,14 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::poll_results_outlast_an_outage", NEEDS, polls::results_in_outage),
         test_if("web::pages::moderation_outlasts_a_reconnect", NEEDS, moderation::long_list),
         test_if("web::pages::a_renamed_author_closes_an_old_poll", NEEDS, polls::old_poll),
+        test_if("web::pages::each_tab_shows_the_present_vote", NEEDS, votes::deleted),
+        test_if("web::pages::a_reload_in_an_outage_can_vote", NEEDS, votes::reload_in_outage),
+        test_if("web::pages::a_queued_vote_can_be_too_late", NEEDS, votes::too_late),
+        test_if(
+            "web::pages::results_show_behind_open_polls",
+            NEEDS,
+            votes::results_behind_open_polls,
+        ),
     ]
 }
 

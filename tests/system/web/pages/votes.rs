@@ -1,0 +1,104 @@
+//! What a page shows of the user's own vote, and of results.
+
+use indelible::internals::tools::local::Ports;
+use indelible::paxos::NodeId;
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+
+use super::Gateway;
+use super::person::Person;
+use super::room::Room;
+
+/// Fails if a second tab does not learn of a vote, or if a deleted vote still shows as cast.
+pub(super) async fn deleted() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let browser = &room.browser;
+    browser.ask("Lunch?", "")?;
+    let first = room.join("b", "ann")?;
+    let slot = browser.say("rude")?;
+    let second = Person::open(browser, &room.address("b"))?;
+    browser.sees(".poll.open", "Lunch?")?;
+    first.front()?.click(".vote :first-child")?;
+    for tab in [&first, &second] {
+        tab.front()?.sees(".poll", "You have voted.1 vote")?;
+        browser.sees(".vote [aria-pressed]", "Yes")?;
+    }
+
+    assert_eq!(room.assistant().await?.act(json!({ "hide_author": slot })).await?, Value::Null);
+    for tab in [&first, &second] {
+        tab.front()?.sees(".poll.open", "0 votes")?;
+        browser.sees_no(".vote [aria-pressed]")?;
+    }
+    first.front()?.click(".vote :last-child")?;
+    browser.sees(".poll", "You have voted.1 vote")
+}
+
+/// Fails if a reload during an outage takes the buttons from a named user, offers a second vote, or
+/// lets the vote escape the record that outlasts a sign-out.
+pub(super) async fn reload_in_outage() -> Result<(), Failed> {
+    let mut room = Room::start("").await?;
+    room.join("a", "ann")?;
+    let browser = &room.browser;
+    browser.ask("Lunch?", "")?;
+    browser.click(".vote :first-child")?;
+    browser.sees(".poll", "You have voted.1 vote")?;
+    browser.ask("A break?", "")?;
+    browser.sees(".poll.open", "A break?")?;
+
+    room.cluster.kill(NodeId(0));
+    browser.reload()?;
+    browser.sees(".poll.open", "A break?")?;
+    browser.sees(".poll:first-child", "You have voted.")?;
+    browser.forgets("Enter your name before voting")?;
+    browser.click(".poll.open .vote :last-child")?;
+    browser.sees(".poll:last-child", "Your vote is queued")?;
+    room.cluster.start(NodeId(0))?;
+    browser.sees(".poll:last-child", "You have voted.1 vote")?;
+    browser.sign_out()?;
+    browser.join("ben")?;
+    browser.sees(".poll:last-child", "has already voted in this poll as “ann”")
+}
+
+/// Fails if the page or the projector promises that a queued vote counts, or if the voter is not
+/// told that it came too late.
+pub(super) async fn too_late() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let browser = &room.browser;
+    browser.ask("Lunch?", "")?;
+    browser.sees(".poll.open", "Lunch?")?;
+    browser.disconnect()?;
+    browser.click(".vote :first-child")?;
+    browser.sees(".poll", "It counts only if it is sent before the poll ends.")?;
+    browser.click(".poll .project")?;
+    browser.sees("#projected-outage", "count only if the poll is still open")?;
+    browser.click("#projecting .cancel")?;
+    assert_eq!(room.assistant().await?.act(json!({ "close": 1 })).await?, Value::Null);
+    browser.reconnect()?;
+    browser.sees("#notices", "Your vote was rejected.")?;
+    browser.sees("#past", "Lunch?Yes 0No 0")
+}
+
+/// Fails if a new gateway looks for results only among the newest polls, which are all open.
+pub(super) async fn results_behind_open_polls() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let ask = |question| json!({ "ask": { "question": question, "seconds": 86400 } });
+    let mut ann = room.visitor("ann").await?;
+    for action in [ask("Lunch?"), json!({ "close": 1 })] {
+        assert_eq!(ann.act(action).await?, Value::Null);
+    }
+    // A tab may open ten polls per minute.
+    for number in 0..3 {
+        let mut tab = room.visitor(&format!("visitor {number}")).await?;
+        for _ in 0..7 {
+            assert_eq!(tab.act(ask("A newer poll")).await?, Value::Null);
+        }
+    }
+    let ports = Ports::reserve(1)?;
+    let _gateway = Gateway::with_flags(&room.cluster, ports.port(0), "")?;
+    let browser = &room.browser;
+    browser.go(&format!("http://127.0.0.1:{}/", ports.port(0)))?;
+    browser.join("ben")?;
+    browser.sees("#past", "Lunch?")?;
+    browser.click("#all-results")?;
+    browser.sees("#results", "Lunch?")
+}
