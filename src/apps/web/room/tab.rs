@@ -42,6 +42,10 @@ const MESSAGES_MAX: (u32, Duration) = (100, Duration::from_secs(5));
 /// The maximum number of messages that wait for a slow page.
 const OUT_MAX: usize = 64;
 
+/// The maximum number of queries that wait for their turn. A page needs only one of each kind, but
+/// a user can repeat a search many times during an outage.
+const QUERIES_MAX: usize = 8;
+
 /// The limit of exact integers in JavaScript.
 const NUMBER_MAX: u64 = 1 << 53;
 
@@ -113,9 +117,9 @@ impl AdmittedPage<'_> {
         let (requests, requested) = mpsc::channel(OUT_MAX);
         let (to_voter, voter_requests) = mpsc::channel(OUT_MAX);
         let (tickets, answers) = mpsc::channel(OUT_MAX);
-        let (queries, asked) = mpsc::channel(4);
+        let (queries, asked) = mpsc::channel(QUERIES_MAX);
         // The poll service can be a cluster of its own, whose outage must not block the history.
-        let (poll_queries, asked_of_polls) = mpsc::channel(4);
+        let (poll_queries, asked_of_polls) = mpsc::channel(QUERIES_MAX);
         let browser = visitor.key.0;
         let awaits_restrictions = !visitor.earlier_users.is_empty();
         let awaits_name = visitor.login.is_some() || !hello.name.is_empty();
@@ -375,15 +379,13 @@ impl Reader<'_> {
     async fn on_message(&mut self, message: FromPage) -> Result<(), End> {
         match message {
             FromPage::Say(number, name, text) => self.on_line(number, name, text).await,
-            FromPage::Older(before) => self.ask(HistoryQuery::Older(before)).await,
-            FromPage::Newer(from) => self.ask(HistoryQuery::Newer(from)).await,
-            FromPage::Around(slot) => self.ask(HistoryQuery::Around(slot)).await,
-            FromPage::Search { text, before } => {
-                self.ask(HistoryQuery::Search { text, before }).await
-            }
-            FromPage::Results(before) => self.ask(HistoryQuery::Results(before)).await,
-            FromPage::Export { table, from } => self.ask(HistoryQuery::Export(table, from)).await,
-            FromPage::Qr(text) => self.ask(HistoryQuery::Qr(text)).await,
+            FromPage::Older(before) => self.ask(HistoryQuery::Older(before)),
+            FromPage::Newer(from) => self.ask(HistoryQuery::Newer(from)),
+            FromPage::Around(slot) => self.ask(HistoryQuery::Around(slot)),
+            FromPage::Search { text, before } => self.ask(HistoryQuery::Search { text, before }),
+            FromPage::Results(before) => self.ask(HistoryQuery::Results(before)),
+            FromPage::Export { table, from } => self.ask(HistoryQuery::Export(table, from)),
+            FromPage::Qr(text) => self.ask(HistoryQuery::Qr(text)),
             FromPage::Name(name) => self.request(Request::Name(name)).await,
             FromPage::Moderate(secret) => {
                 self.person.send_modify(|person| person.is_signing_in = true);
@@ -402,14 +404,11 @@ impl Reader<'_> {
         }
     }
 
-    async fn ask(&self, query: HistoryQuery) -> Result<(), End> {
+    /// Queues a query. The page waits for each answer, so a full queue ends the connection instead
+    /// of dropping the query. The page then reconnects, and repeats only what it still needs.
+    fn ask(&self, query: HistoryQuery) -> Result<(), End> {
         let queue = if query.is_for_polls() { &self.poll_queries } else { &self.queries };
-        if queue.try_send(query).is_err() {
-            let why = "Previous requests for chat history are still in progress. Try again in a \
-                       moment.";
-            self.out.send(&ToPage::Sorry(why.to_owned())).await;
-        }
-        Ok(())
+        queue.try_send(query).map_err(|_| End::Lost)
     }
 
     async fn request(&self, request: Request) -> Result<(), End> {

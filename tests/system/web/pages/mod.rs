@@ -90,6 +90,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::a_link_signs_nobody_in", NEEDS, sign_in::link),
         test_if("web::pages::a_mistyped_sign_in_key_is_reported", NEEDS, sign_in::mistyped),
         test_if("web::pages::the_log_stays_visible_in_an_outage", NEEDS, outages::old_lines),
+        test_if("web::pages::many_searches_outlast_an_outage", NEEDS, outages::many_searches),
         test_if("web::pages::a_poll_hidden_offline_disappears", NEEDS, polls::hidden_offline),
         test_if("web::pages::freeing_names_keeps_blocks", NEEDS, moderation::kept_block),
         test_if("web::pages::a_double_click_does_not_confirm", NEEDS, polls::double_click),

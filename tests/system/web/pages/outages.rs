@@ -119,6 +119,27 @@ pub(super) async fn poor_browser() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Fails if searches during an outage crowd out the last search, or a request for earlier messages.
+pub(super) async fn many_searches() -> Result<(), Failed> {
+    let mut room = Room::start("").await?;
+    let lines: String = (0..450).map(|line| format!("line {line}\n")).collect();
+    room.cluster.command("chat --name=ines").run_with(format!("needle\n{lines}"))?.success()?;
+    room.join("a", "ann")?;
+    let browser = &room.browser;
+    browser.slot_of("line 449")?;
+    room.cluster.kill(NodeId(0));
+    browser.click("#search")?;
+    // This is more than the gateway queues.
+    for number in 0..15 {
+        browser.submit("#query", &format!("guess {number}"))?;
+    }
+    browser.submit("#query", "needle")?;
+    browser.run("older.click()")?;
+    room.cluster.start(NodeId(0))?;
+    browser.sees("#found", "needle")?;
+    browser.slot_of("line 100").map(drop)
+}
+
 /// Fails if the way from an old message back to the newest ones needs the nodes, or if a request
 /// for earlier messages gives no feedback or is dropped.
 pub(super) async fn old_lines() -> Result<(), Failed> {
