@@ -7,6 +7,12 @@ import { words } from "./words.js";
 
 const NOTICE_BYTES = 1000;
 
+/** The checkboxes of the room's settings, and the actions that change them. */
+const SWITCHES = [
+  { id: "close-room", setting: "closed", action: "close_room" },
+  { id: "restrict-polls", setting: "polls_restricted", action: "restrict_polls" },
+];
+
 export class Moderation {
   /** `on.act` submits an action, and `on.send` sends a message. */
   constructor(on) {
@@ -16,6 +22,8 @@ export class Moderation {
     this.isModerator = false;
     /** The blocked names in the last report, as one text. */
     this.blocked = "";
+    /** The actions that have no answer yet. */
+    this.waiting = [];
     this.settings = { closed: false, polls_restricted: false, notice: "" };
     onSubmit("hiding-form", () => {
       const { slot } = this.line;
@@ -33,16 +41,19 @@ export class Moderation {
       $("managing").showModal();
       this.names.open();
     };
-    $("close-room").onchange = () => on.act({ close_room: $("close-room").checked });
-    $("restrict-polls").onchange = () => on.act({ restrict_polls: $("restrict-polls").checked });
+    const submit = action => {
+      this.showStatus("Waiting for the server…", false);
+      on.act(action);
+    };
+    for (const { id, action } of SWITCHES) $(id).onchange = () => submit({ [action]: $(id).checked });
     onSubmit("notice-form", () => {
       const pin = split($("notice").value).join(" ").trim();
-      if (bytes(pin) <= NOTICE_BYTES) on.act({ pin });
-      else $("manage-status").textContent = `Notices are limited to ${NOTICE_BYTES} bytes.`;
+      if (bytes(pin) <= NOTICE_BYTES) submit({ pin });
+      else this.showStatus(`Notices are limited to ${NOTICE_BYTES} bytes.`, true);
     });
     $("unpin").onclick = () => {
       $("notice").value = "";
-      on.act({ pin: "" });
+      submit({ pin: "" });
     };
   }
 
@@ -85,18 +96,29 @@ export class Moderation {
   /** Shows the outcome of an action in the open dialog, which covers the page's notices. */
   onDone(text, isRefused) {
     if (!$("managing").open) return;
-    const status = $("manage-status");
     // The success of a later part of a long list must not replace a refusal.
-    if (isRefused || !this.names.isBusy || !status.classList.contains("error")) {
-      status.className = isRefused ? "error" : "soft";
-      status.textContent = text;
-    }
-    if (isRefused) this.drawSwitches();
+    const showsRefusal = this.names.isBusy && $("manage-status").classList.contains("error");
+    if (isRefused || !showsRefusal) this.showStatus(text, isRefused);
   }
 
+  showStatus(text, isError) {
+    $("manage-status").className = isError ? "error" : "soft";
+    $("manage-status").textContent = text;
+  }
+
+  setWaiting(actions) {
+    this.waiting = actions;
+    this.names.setBusy(actions.length > 0);
+    this.drawSwitches();
+  }
+
+  /** Draws a switch as neither on nor off while its change waits. */
   drawSwitches() {
-    $("close-room").checked = this.settings.closed;
-    $("restrict-polls").checked = this.settings.polls_restricted;
+    for (const { id, setting, action } of SWITCHES) {
+      const wanted = this.waiting.findLast(it => action in it)?.[action];
+      $(id).checked = wanted ?? this.settings[setting];
+      $(id).indeterminate = wanted !== undefined;
+    }
   }
 
   drawAsk() {

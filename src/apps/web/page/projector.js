@@ -46,6 +46,7 @@ export class Projector {
       this.draw(null);
     });
     new ResizeObserver(fit).observe($("projecting"));
+    new MutationObserver(fit).observe($("projected").querySelector(".queue"), { childList: true });
     setInterval(() => this.tick(), 500);
   }
 

@@ -14,7 +14,7 @@ import { Projector } from "./projector.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
 import { Session, VERSION, randomId } from "./session.js";
-import { Status, announce, dismiss, notify, succeed } from "./status.js";
+import { Status, announce, dismiss, notify, showQueue, succeed } from "./status.js";
 import { browser, missedSignOut, tab } from "./storage.js";
 import { ofAction, ofChange, ofSuccess, quoted } from "./texts.js";
 import { forgetUsers, logOfUsers, ownClaims, recordUse } from "./users.js";
@@ -347,7 +347,8 @@ function drawWaiting() {
   reading.log.showWaiting(session.waiting(), status.isStuck());
   reading.log.showHiding(actions.filter(it => "hide" in it).map(it => it.hide));
   polls.setOwn(entry.you.name, actions);
-  moderation.names.setBusy(actions.length > 0);
+  moderation.setWaiting(actions);
+  showQueue(status.isStuck() ? actions : []);
 }
 
 function drawReader() {

@@ -2,7 +2,7 @@
 
 import { $, button, focusableIfScrolls, make } from "./dom.js";
 import { browser } from "./storage.js";
-import { ofNodes, ofRefusal, ofSilence, time } from "./texts.js";
+import { ofNodes, ofQueue, ofRefusal, ofSilence, time } from "./texts.js";
 
 /** The time after which a lost connection shows. Most often, the next attempt succeeds earlier. */
 const GRACE = 1000;
@@ -84,6 +84,14 @@ export class Status {
     write("since", this.outage());
     write("cause", cause ?? WAITS);
     this.onChange();
+  }
+}
+
+/** Lists actions that wait for the end of an outage, in the room and in the dialogs that cover it. */
+export function showQueue(actions) {
+  const text = ofQueue(actions);
+  for (const element of document.querySelectorAll(".queue")) {
+    if (element.textContent !== text) Object.assign(element, { textContent: text, hidden: !text });
   }
 }
 

@@ -40,6 +40,14 @@ export function ofAction(action) {
   return `Your request to ${verb} ${object}`;
 }
 
+/** Returns the sentence that lists waiting actions; empty if there are none. Votes and questions
+ * show on their own cards. */
+export function ofQueue(actions) {
+  const others = actions.filter(it => !it.vote && !it.ask).map(phrase);
+  const list = others.map(([verb, , object]) => `${verb} ${object}`).join("; ");
+  return list && `Queued in this tab, and not done yet: ${list}.`;
+}
+
 /** Returns the confirmation of a successful action. */
 export function ofSuccess(action) {
   if (action.vote) return "Your vote was recorded.";

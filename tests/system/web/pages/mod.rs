@@ -97,6 +97,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::a_reload_skips_a_hidden_flood", NEEDS, moderation::hidden_flood),
         test_if("web::pages::poll_results_outlast_an_outage", NEEDS, polls::results_in_outage),
         test_if("web::pages::moderation_outlasts_a_reconnect", NEEDS, moderation::long_list),
+        test_if("web::pages::queued_moderation_is_listed", NEEDS, moderation::queued),
         test_if("web::pages::a_renamed_author_closes_an_old_poll", NEEDS, polls::old_poll),
         test_if("web::pages::each_tab_shows_the_present_vote", NEEDS, votes::deleted),
         test_if("web::pages::a_reload_in_an_outage_can_vote", NEEDS, votes::reload_in_outage),

@@ -1,6 +1,7 @@
 //! A teacher undoes a flood in a real browser.
 
 use futures_util::future::try_join_all;
+use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 use serde_json::json;
 
@@ -171,6 +172,28 @@ pub(super) async fn kept_block() -> Result<(), Failed> {
     check_layout(browser)?;
     browser.confirm("#free")?;
     browser.sees("#name-count", "0 of 1 name")
+}
+
+/// Fails if moderation that waits for the nodes looks done, or shows no sign of waiting.
+pub(super) async fn queued() -> Result<(), Failed> {
+    let mut room = Room::moderated().await?;
+    let browser = &room.browser;
+    browser.click("#manage")?;
+    room.cluster.kill(NodeId(0));
+    browser.click("#close-room")?;
+    browser.submit("#notice", "Room 12")?;
+    let queue = "not done yet: close the room to new users; pin the notice.";
+    browser.sees("#managing .queue", queue)?;
+    browser.sees("#close-room:indeterminate", "")?;
+    check_layout(browser)?;
+    browser.reload()?;
+    browser.sees("#alerts .queue", queue)?;
+
+    room.cluster.start(NodeId(0))?;
+    browser.sees("#pinned", "Room 12")?;
+    browser.sees_no(".queue")?;
+    browser.click("#manage")?;
+    browser.sees("#close-room:checked:not(:indeterminate)", "")
 }
 
 /// Fails if a new page, or an open one, needs a click to get past a flood of hidden messages.
