@@ -1,6 +1,7 @@
 // The box in which the person writes, and its draft.
 
 import { $, onSubmit } from "./dom.js";
+import { faultOfSecret } from "./secret.js";
 import { LINE_BYTES, bytes, joined, split } from "./session.js";
 import { dismiss, notify } from "./status.js";
 import { tab } from "./storage.js";
@@ -10,6 +11,13 @@ const box = $("text");
 
 /** A keyboard on the screen has no Shift-Enter, so its Enter begins a new line. */
 const isTouch = matchMedia("(hover: none) and (pointer: coarse)");
+
+/** Returns the reason why a message cannot be sent, or an empty text. */
+function faultOf(text) {
+  if (bytes(text) <= LINE_BYTES) return faultOfSecret(text);
+  const [length, most] = [bytes(text), LINE_BYTES].map(count => count.toLocaleString("en"));
+  return `This message is too long: ${length} bytes, but the limit is ${most}.`;
+}
 
 export class Composer {
   /** `onSend` gets the messages, and returns whether it has taken them. */
@@ -57,11 +65,9 @@ export class Composer {
   submit() {
     box.focus();
     const texts = this.isMultiline ? [joined(box.value)].filter(Boolean) : split(box.value);
-    const long = texts.map(bytes).find(length => length > LINE_BYTES);
-    if (long) {
-      const [length, most] = [long, LINE_BYTES].map(count => count.toLocaleString("en"));
-      const text = `This message is too long: ${length} bytes, but the limit is ${most}.`;
-      notify(text, { topic: "draft" });
+    const fault = texts.map(faultOf).find(Boolean);
+    if (fault) {
+      notify(fault, { topic: "draft" });
     } else if (texts.length && this.onSend(texts)) {
       dismiss("draft");
       this.set("");

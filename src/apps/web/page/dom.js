@@ -58,6 +58,15 @@ const overflow = new ResizeObserver(entries => {
 /** Lets the keyboard reach an element while its content is too high for it. */
 export const focusableIfScrolls = element => overflow.observe(element);
 
+export const isTextField = element => element.matches("textarea, input:not([type=checkbox])");
+
+/** Whether the person is in the middle of a text. Nothing that arrives may take the focus then,
+ * because the rest of the text would go elsewhere. */
+export function isTyping() {
+  const element = document.activeElement;
+  return Boolean(element && isTextField(element) && element.value);
+}
+
 /** Calls `handler` in place of the browser's own submission of a form. */
 export function onSubmit(id, handler) {
   $(id).addEventListener("submit", event => {

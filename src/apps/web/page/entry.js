@@ -1,13 +1,33 @@
 // The identity of the person: the join code, the name, and the secret that owns the name.
 
-import { $, make, onSubmit } from "./dom.js";
+import { $, isTyping, make, onSubmit } from "./dom.js";
 import { takeLink, useOfferedCode } from "./fragment.js";
-import { isName, randomId } from "./session.js";
+import { isPartOfKey } from "./secret.js";
+import { bytes, isName, randomId } from "./session.js";
 import { dismiss, notify } from "./status.js";
 import { browser, isBlocked, tab } from "./storage.js";
 import { quoted } from "./texts.js";
 import { earlierUsers, recordSignOut } from "./users.js";
 import { folded } from "./words.js";
+
+/** The maximum size of a new name. The poll service, which lists who is here, takes no longer one. */
+const NAME_BYTES = 64;
+
+/** The interval at which a dialog that waits for the end of typing checks again. */
+const TYPING_CHECK = 200;
+
+const WAITING = "Waiting for the server…";
+
+const BAD_KEY = "This sign-in key is incomplete or mistyped. Copy all of it again.";
+
+/** Returns the reason why a name cannot be chosen, or an empty text. */
+function faultOfName(name) {
+  if (isPartOfKey(name)) return BAD_KEY;
+  if (!isName(name)) return "Names must be 1 to 32 characters long, with no colons or line breaks.";
+  return bytes(name) > NAME_BYTES
+    ? `This name is too long: ${bytes(name)} bytes, but the limit is ${NAME_BYTES}. Shorten it.`
+    : "";
+}
 
 export class Entry {
   /** `on.send` sends a message, and `on.reconnect` begins a connection with a new `hello`.
@@ -35,9 +55,18 @@ export class Entry {
       this.onNamed = null;
       // The field may hold a sign-in key.
       $("name").value = "";
+      this.cancelKey();
+      // A claim may be on its way, so it cannot be canceled.
+      if (this.claim) notify(`Your request for the name ${quoted(this.claim)} is queued.`, { topic: "name" });
     });
     $("name-cancel").addEventListener("click", () => tab.set("reads", true));
     $("copy").onclick = () => this.copyKey();
+    // A double click or a long press selects only one word, which may be the secret.
+    $("sign-in-key").onclick = () => $("sign-in-key").select();
+    $("sign-in-key").oncopy = event => {
+      event.clipboardData.setData("text/plain", $("sign-in-key").value);
+      event.preventDefault();
+    };
     browser.watch("signed-out", on.signedOut);
     $("sign-out").onclick = () => {
       recordSignOut();
@@ -56,11 +85,12 @@ export class Entry {
     onSubmit("naming-form", () => this.choose($("name").value.trim()));
     onSubmit("moderator-form", () => {
       this.secret = $("moderator").value.trim();
-      $("moderator").value = $("moderator-error").textContent = "";
+      $("moderator").value = "";
+      $("moderator-error").textContent = WAITING;
       on.send({ moderate: this.secret });
     });
     // Nothing works without the code.
-    $("entering").addEventListener("close", () => this.isLocked && $("entering").showModal());
+    $("entering").addEventListener("close", () => this.askForCode());
     this.draw();
   }
 
@@ -93,9 +123,23 @@ export class Entry {
     browser.set("code", null);
     this.isLocked = true;
     $("code-error").textContent = why === "wrong" ? text : "";
-    if (!$("entering").open) $("entering").showModal();
-    $("code").select();
+    if ($("entering").open) $("code").select();
+    else notify(text, { topic: "locked", action: "Enter the code", onAction: () => this.askForCode() });
+    this.askForCodeAfterTyping();
     return false;
+  }
+
+  askForCode() {
+    if (!this.isLocked || $("entering").open) return;
+    dismiss("locked");
+    $("entering").showModal();
+    $("code").select();
+  }
+
+  askForCodeAfterTyping() {
+    const waits = this.isLocked && !$("entering").open && isTyping();
+    if (waits) setTimeout(() => this.askForCodeAfterTyping(), TYPING_CHECK);
+    else this.askForCode();
   }
 
   onRoom(room) {
@@ -128,6 +172,7 @@ export class Entry {
     this.hasAnswer = true;
     if (this.key && you.name) browser.set("secret", this.key.secret);
     if (you.name && !this.room.login) browser.set("name", you.name);
+    if (you.name && !before.name) dismiss("name");
     const isClaimed = you.name && this.claim &&
       (you.name !== before.name || folded(you.name) === folded(this.claim));
     const isAnswer = this.secret && (you.moderator || you.sorry);
@@ -145,6 +190,7 @@ export class Entry {
   onModerate({ moderator, sorry }, before) {
     browser.set("moderator", moderator ? this.secret : null);
     this.secret = null;
+    $("moderator-error").textContent = "";
     if (moderator && before.moderator) return;
     if (moderator) $("naming").close();
     else if ($("naming").open) $("moderator-error").textContent = sorry;
@@ -166,8 +212,14 @@ export class Entry {
     const { claim } = this;
     this.claim = null;
     this.isReclaiming = false;
+    dismiss("name");
+    const { name, sorry } = this.you;
     if (!isClaimed) {
-      this.open(this.you.sorry, claim);
+      this.reject(claim, sorry);
+      return;
+    }
+    if (name !== claim && folded(name) === folded(claim)) {
+      this.reject(claim, `The case and spacing of a name cannot be changed, so you are ${quoted(name)}.`);
       return;
     }
     if (isBlocked) {
@@ -176,6 +228,21 @@ export class Entry {
         `lost on reload. Allow cookies and site data for this site${remedy}.`);
     }
     this.finish();
+  }
+
+  /** Reports a refused name. A dialog that the person has closed stays closed. */
+  reject(claim, why) {
+    if (!$("naming").open) {
+      this.offerDialog(`The name ${quoted(claim)} was rejected.`, why, claim);
+      return;
+    }
+    $("name-error").textContent = why;
+    if ($("name").value.trim() === claim) $("name").select();
+  }
+
+  /** Shows a notice whose button opens the dialog. */
+  offerDialog(text, why, name) {
+    notify(text, { topic: "name", action: "Choose a name", onAction: () => this.open(why, name) });
   }
 
   /** Closes the dialog after a name is accepted, and resumes the action that needed the name. */
@@ -189,7 +256,10 @@ export class Entry {
   onNameless({ sorry }) {
     this.wasAsked = true;
     if (this.room.login) notify(sorry ?? "You cannot post because the login proxy sent no user name.");
-    else if (!tab.get("reads")) this.open(sorry);
+    if (this.room.login || tab.get("reads")) return;
+    if ($("naming").open) $("name-error").textContent = sorry ?? $("name-error").textContent;
+    else if (isTyping()) this.offerDialog("You need a name to post or vote.", sorry);
+    else this.open(sorry);
   }
 
   choose(name) {
@@ -197,12 +267,10 @@ export class Entry {
       this.signIn(name);
       return;
     }
-    if (!isName(name)) {
-      $("name-error").textContent =
-        "Names must be 1 to 32 characters long, with no colons or line breaks.";
-      return;
-    }
-    $("name-error").textContent = "Waiting for the server…";
+    const fault = name === this.you.name ? "" : faultOfName(name);
+    $("name-error").textContent = fault || WAITING;
+    if (fault) return;
+    this.cancelKey();
     tab.set("reads", null);
     this.claim = name;
     if (this.isGreeted) this.on.send({ name });
@@ -214,16 +282,23 @@ export class Entry {
     const [name, secret] = [fields.get("name") ?? "", fields.get("secret")];
     const own = browser.get("name");
     if (!isName(name) || !/^[0-9a-f]{32}$/.test(secret)) {
-      $("name-error").textContent = "This sign-in key is incomplete or mistyped. Copy all of it again.";
+      $("name-error").textContent = BAD_KEY;
     } else if (own && secret !== browser.get("secret")) {
       $("name-error").textContent = `You are still signed in as ${quoted(own)}. Sign out first.`;
     } else if (own) {
       this.choose(name);
     } else {
-      $("name-error").textContent = "Waiting for the server…";
+      $("name-error").textContent = WAITING;
       Object.assign(this, { key: { name, secret }, claim: null });
       this.on.reconnect();
     }
+  }
+
+  /** Drops a sign-in key that has no answer yet, along with the connection that has its secret. */
+  cancelKey() {
+    if (!this.key) return;
+    this.key = null;
+    this.on.reconnect();
   }
 
   /** Asks for a name, and calls `onNamed` if the person chooses one. */
@@ -237,6 +312,7 @@ export class Entry {
     $("name").value = this.room.login ? this.you.name : name;
     $("name-error").textContent = why ?? "";
     $("moderator-error").textContent = "";
+    dismiss("name");
     $("device").open = $("moderating").open = $("leaving").open = false;
     if (!$("naming").open) $("naming").showModal();
     $("name").select();

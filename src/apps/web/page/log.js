@@ -1,7 +1,7 @@
 // The log as the reader sees it: a range of slots without gaps, and below it the own lines that
 // wait. The range ends at the newest line, unless the reader has gone to a line far back.
 
-import { $, badge, button, focusableIfScrolls, make, person } from "./dom.js";
+import { $, badge, button, focusableIfScrolls, isTyping, make, person } from "./dom.js";
 import { day, moment, time } from "./texts.js";
 import { learnNames, words } from "./words.js";
 
@@ -252,7 +252,7 @@ export class Log {
     list.querySelector(".linked")?.classList.remove("linked");
     this.show(slot, "center");
     $(slot)?.classList.add("linked");
-    $(slot)?.focus({ preventScroll: true });
+    if (!isTyping()) $(slot)?.focus({ preventScroll: true });
     return $(slot) !== null;
   }
 

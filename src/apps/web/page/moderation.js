@@ -2,6 +2,7 @@
 
 import { $, onSubmit } from "./dom.js";
 import { Names } from "./names.js";
+import { faultOfSecret } from "./secret.js";
 import { bytes, split } from "./session.js";
 import { words } from "./words.js";
 
@@ -48,8 +49,10 @@ export class Moderation {
     for (const { id, action } of SWITCHES) $(id).onchange = () => submit({ [action]: $(id).checked });
     onSubmit("notice-form", () => {
       const pin = split($("notice").value).join(" ").trim();
-      if (bytes(pin) <= NOTICE_BYTES) submit({ pin });
-      else this.showStatus(`Notices are limited to ${NOTICE_BYTES} bytes.`, true);
+      const fault =
+        bytes(pin) > NOTICE_BYTES ? `Notices are limited to ${NOTICE_BYTES} bytes.` : faultOfSecret(pin);
+      if (fault) this.showStatus(fault, true);
+      else submit({ pin });
     });
     $("unpin").onclick = () => {
       $("notice").value = "";

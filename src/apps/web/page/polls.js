@@ -1,6 +1,7 @@
 // The polls: open ones, the form of a new one, and results.
 
 import { $, badge, button, carefulButton, make, onSubmit } from "./dom.js";
+import { faultOfSecret } from "./secret.js";
 import { bytes, split } from "./session.js";
 import { announce } from "./status.js";
 import { choicesOf, ofResult, ofTime, ofVotes, quoted, shares } from "./texts.js";
@@ -45,7 +46,8 @@ function faultOf({ question, choices }) {
   }
   if (new Set(choices).size < choices.length) return "Two choices are the same.";
   const long = choices.find(choice => bytes(choice) > CHOICE_BYTES);
-  return long ? `Choices are limited to ${CHOICE_BYTES} bytes. Shorten ${quoted(long)}.` : "";
+  if (long) return `Choices are limited to ${CHOICE_BYTES} bytes. Shorten ${quoted(long)}.`;
+  return faultOfSecret([question, ...choices].join("\n"));
 }
 
 /** An open poll. It stays the same element, so that it keeps the focus. */

@@ -25,6 +25,7 @@ mod features;
 mod high_slots;
 mod load;
 mod moderation;
+mod names;
 mod outages;
 mod person;
 mod polls;
@@ -89,6 +90,10 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::sign_out_clears_an_absent_tab", NEEDS, unsent::signed_out),
         test_if("web::pages::a_link_signs_nobody_in", NEEDS, sign_in::link),
         test_if("web::pages::a_mistyped_sign_in_key_is_reported", NEEDS, sign_in::mistyped),
+        test_if("web::pages::a_canceled_sign_in_key_is_dropped", NEEDS, sign_in::canceled),
+        test_if("web::pages::a_sign_in_key_is_never_published", NEEDS, sign_in::kept_private),
+        test_if("web::pages::a_late_refusal_does_not_interrupt_typing", NEEDS, names::late_refusal),
+        test_if("web::pages::names_that_cannot_work_are_rejected", NEEDS, names::limits),
         test_if("web::pages::the_log_stays_visible_in_an_outage", NEEDS, outages::old_lines),
         test_if("web::pages::many_searches_outlast_an_outage", NEEDS, outages::many_searches),
         test_if("web::pages::a_poll_hidden_offline_disappears", NEEDS, polls::hidden_offline),

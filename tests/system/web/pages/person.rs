@@ -136,6 +136,30 @@ impl Browser {
         self.click(button)
     }
 
+    /// Returns the point at this share of an element's width, and at half of its height.
+    pub(super) fn point_of(&self, selector: &str, share: f64) -> Result<Value, Failed> {
+        self.sees(selector, "")?;
+        self.run(&format!(
+            "const box = document.querySelector({}).getBoundingClientRect();
+             return {{ x: box.x + box.width * {share}, y: box.y + box.height / 2 }}",
+            json!(selector)
+        ))
+    }
+
+    /// Double-clicks at this share of an element's width.
+    pub(super) fn double_click(&self, selector: &str, share: f64) -> Result<(), Failed> {
+        let point = self.point_of(selector, share)?;
+        for count in [1, 2] {
+            for kind in ["mousePressed", "mouseReleased"] {
+                let (x, y) = (&point["x"], &point["y"]);
+                let event =
+                    json!({ "type": kind, "x": x, "y": y, "button": "left", "clickCount": count });
+                self.command("Input.dispatchMouseEvent", &event)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Closes the first open poll.
     pub(super) fn close_poll(&self) -> Result<(), Failed> {
         self.confirm(".poll .close")

@@ -10,7 +10,7 @@ use super::{Gateway, running_all};
 use crate::support::browser::Browser;
 
 /// Fails if a moderator loses the rights without a word, if the browser keeps the former secret, or
-/// if the new join code costs the person's name or draft.
+/// if the new join code interrupts typing, or costs the person's name or draft.
 pub(super) async fn replaced() -> Result<(), Failed> {
     let (cluster, ports) = (running_all(1).await?, Ports::reserve(1)?);
     cluster.expect_warnings(&["the previous one is no longer valid"]);
@@ -33,6 +33,10 @@ pub(super) async fn replaced() -> Result<(), Failed> {
 
     browser.fill("#text", "a draft")?;
     fs::write(cluster.path("code"), "grey heron")?;
+    // The dialog waits until the user has left the input box.
+    browser.sees("#notices", "join code for this room has changed")?;
+    browser.sees_no("#entering")?;
+    browser.run("text.blur()")?;
     browser.sees("#code-error", "join code for this room has changed")?;
     browser.submit("#code", "grey heron")?;
     browser.sees_no("#entering")?;

@@ -1,5 +1,6 @@
 //! The sign-in key, which brings a name to another browser.
 
+use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 use serde_json::json;
 
@@ -32,6 +33,64 @@ pub(super) async fn link() -> Result<(), Failed> {
     assert_eq!(browser.run("return document.getElementById('sign-in-key').value")?, json!(key));
     browser.sign_out()?;
     browser.forgets(&secret)
+}
+
+/// Fails if a key that waits for its check outlasts its dialog or a different name, so that a new
+/// user gets the secret of the key's owner.
+pub(super) async fn canceled() -> Result<(), Failed> {
+    for closes_dialog in [true, false] {
+        let mut room = Room::start("").await?;
+        let (secret, browser) = (secret_of_ann(&room)?, &room.browser);
+        Person::open(browser, &room.address("b"))?;
+        browser.sees("#naming", "")?;
+        room.cluster.kill(NodeId(0));
+        browser.submit("#name", &format!("name=ann&secret={secret}"))?;
+        browser.sees("#name-error", "Waiting for the server")?;
+        if closes_dialog {
+            browser.click("#name-cancel")?;
+            browser.click("#me")?;
+        }
+        browser.submit("#name", "ben")?;
+        room.cluster.start(NodeId(0))?;
+        browser.sees("#me", "You are ben")?;
+        browser.forgets(&secret)?;
+    }
+    Ok(())
+}
+
+/// Fails if a double click selects a part of the key, or if its secret can be published as a name,
+/// a message, a poll or a notice.
+pub(super) async fn kept_private() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let browser = &room.browser;
+    browser.click("#me")?;
+    browser.click("#device summary")?;
+    browser.double_click("#sign-in-key", 0.7)?;
+    let key = browser.run(
+        "const { value, selectionStart, selectionEnd } = document.getElementById('sign-in-key');
+         return value.slice(selectionStart, selectionEnd)",
+    )?;
+    let secret = key.as_str().and_then(|key| key.strip_prefix("name=Ms+Lee&secret="));
+    let secret = secret.filter(|it| it.len() == 32).ok_or(format!("selected: {key}"))?;
+    browser.click("#name-cancel")?;
+
+    let refusal = "contains your sign-in key";
+    browser.submit("#text", &format!("Is {secret} my key?"))?;
+    browser.sees("#notices", refusal)?;
+    browser.ask("Which one?", &format!("this\n{secret}"))?;
+    browser.sees("#ask-error", refusal)?;
+    browser.click("#asking .cancel")?;
+    browser.click("#manage")?;
+    browser.submit("#notice", secret)?;
+    browser.sees("#manage-status", refusal)?;
+
+    Person::open(browser, &room.address("b"))?;
+    browser.submit("#name", secret)?;
+    browser.sees("#name-error", "sign-in key is incomplete")?;
+    browser.join("ben")?;
+    // Other hexadecimal text, such as a checksum, is an ordinary message.
+    browser.say(&"5f".repeat(16))?;
+    browser.forgets(secret)
 }
 
 /// Fails if a wrong key gets no error or blocks the right one, if the dialog keeps an old error, or

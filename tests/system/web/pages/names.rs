@@ -1,0 +1,65 @@
+//! Choosing a name: late answers, and names that cannot work.
+
+use indelible::paxos::NodeId;
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+
+use super::person::Person;
+use super::room::Room;
+use crate::support::browser::{Browser, ENTER};
+
+/// Waits for a notice, types the rest of a message, and checks that the box has all of it.
+fn keeps_typing(browser: &Browser, notice: &str, whole: &str) -> Result<(), Failed> {
+    browser.sees("#notices", notice)?;
+    browser.press(" the end")?;
+    assert_eq!(browser.run("return text.value")?, json!(whole));
+    Ok(())
+}
+
+/// Fails if a queued name is invisible, or if a late refusal or a freed name opens the dialog in
+/// the middle of a message, whose rest then becomes the user's name.
+pub(super) async fn late_refusal() -> Result<(), Failed> {
+    let mut room = Room::moderated().await?;
+    room.join("b", "ann")?;
+    let browser = &room.browser;
+    room.cluster.kill(NodeId(0));
+    browser.click("#me")?;
+    browser.submit("#name", "Ms Lee")?;
+    browser.click("#name-cancel")?;
+    browser.sees("#notices", "is queued")?;
+    browser.fill("#text", "up to")?;
+    room.cluster.start(NodeId(0))?;
+    keeps_typing(browser, "was rejected", "up to the end")?;
+    browser.press(&ENTER.to_string())?;
+    browser.slot_of("up to the end")?;
+    browser.click("#notices button")?;
+    browser.sees("#name-error", "is already taken")?;
+    browser.click("#name-cancel")?;
+
+    browser.fill("#text", "once more to")?;
+    assert_eq!(room.assistant().await?.act(json!({ "free": "ann" })).await?, Value::Null);
+    keeps_typing(browser, "You need a name", "once more to the end")?;
+    browser.press(&ENTER.to_string())?;
+    browser.join("annie")?;
+    browser.slot_of("once more to the end").map(drop)
+}
+
+/// Fails if a change of case seems to work, if the dialog accepts a name that "Here now" cannot
+/// list, or if it rejects the longest one that works.
+pub(super) async fn limits() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let browser = &room.browser;
+    Person::open(browser, &room.address("a"))?;
+    browser.submit("#name", &"ก".repeat(25))?;
+    browser.sees("#name-error", "75 bytes, but the limit is 64")?;
+    let longest = "ก".repeat(21) + "a";
+    browser.join(&longest)?;
+    browser.sees("#names", &longest)?;
+
+    browser.click("#me")?;
+    browser.join("ann")?;
+    browser.click("#me")?;
+    browser.submit("#name", "Ann")?;
+    browser.sees("#name-error", "The case and spacing of a name cannot be changed")?;
+    browser.sees("#me", "You are ann")
+}
