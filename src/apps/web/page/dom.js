@@ -3,7 +3,7 @@
 const COLOURS = 6;
 
 /** The time within which two taps or key presses count as a double click. */
-const DOUBLE_CLICK = 500;
+export const DOUBLE_CLICK = 500;
 
 export const $ = id => document.getElementById(id);
 

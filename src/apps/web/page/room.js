@@ -7,6 +7,7 @@ import { Entry } from "./entry.js";
 import { Export } from "./export.js";
 import { Invitation } from "./invitation.js";
 import { Link } from "./link.js";
+import { discardMistaps } from "./mistaps.js";
 import { Moderation } from "./moderation.js";
 import { showLocks, showLocksIfAny, showPeople, showRoom, showSilence } from "./panels.js";
 import { Polls } from "./polls.js";
@@ -26,6 +27,7 @@ const REST = 60_000;
 /** The maximum number of polls in `hello`, which must fit into one message. */
 const POLLS = 500;
 
+discardMistaps();
 $("unloaded").remove();
 for (const part of document.querySelectorAll("body > [hidden]")) part.hidden = false;
 

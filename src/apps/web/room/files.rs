@@ -32,5 +32,5 @@ macro_rules! with_scripts {
 pub(super) const FILES: &[File] = with_scripts! {
     "room", "session", "link", "log", "panels", "texts", "dom", "storage", "entry", "polls",
     "search", "composer", "words", "moderation", "names", "status", "reading", "attention",
-    "fragment", "invitation", "export", "users", "projector", "secret"
+    "fragment", "invitation", "export", "users", "projector", "secret", "mistaps"
 };

@@ -24,6 +24,7 @@ mod daily;
 mod features;
 mod high_slots;
 mod load;
+mod mistaps;
 mod moderation;
 mod names;
 mod outages;
@@ -99,6 +100,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::a_poll_hidden_offline_disappears", NEEDS, polls::hidden_offline),
         test_if("web::pages::freeing_names_keeps_blocks", NEEDS, moderation::kept_block),
         test_if("web::pages::a_double_click_does_not_confirm", NEEDS, polls::double_click),
+        test_if("web::pages::a_double_tap_votes_once", NEEDS, mistaps::next_poll),
+        test_if("web::pages::a_second_tap_or_key_does_not_hide", NEEDS, mistaps::confirmation),
         test_if("web::pages::a_reload_skips_a_hidden_flood", NEEDS, moderation::hidden_flood),
         test_if("web::pages::poll_results_outlast_an_outage", NEEDS, polls::results_in_outage),
         test_if("web::pages::moderation_outlasts_a_reconnect", NEEDS, moderation::long_list),
@@ -327,16 +330,14 @@ async fn anybody() -> Result<(), Failed> {
     for text in STRANGE {
         let long = "x".repeat(4000);
         let text = if text.is_empty() { &long } else { text };
-        browser.run(&format!("document.getElementById('text').value = {}", json!(text)))?;
-        browser.press(&ENTER.to_string())?;
+        browser.submit("#text", text)?;
         let shown = text.replace('\u{202e}', "");
         browser.wait_for(&format!(
             "document.querySelector('#lines li[id]:last-of-type .text')?.textContent === {}",
             json!(shown)
         ))?;
     }
-    browser.run(&format!("document.getElementById('text').value = {}", json!("y".repeat(4001))))?;
-    browser.press(&ENTER.to_string())?;
+    browser.submit("#text", &"y".repeat(4001))?;
     browser.sees("#notices", "This message is too long: 4,001 bytes, but the limit is 4,000.")?;
     check_layout(&browser)?;
 
