@@ -38,6 +38,8 @@ export class Projector {
     /** The sentence about an outage of the room's nodes, or of the connection; empty if none. */
     this.outage = "";
     this.arePollsSilent = false;
+    /** The person's actions that have no answer yet. */
+    this.waiting = [];
     this.close = closeButton("quiet", () => on.act({ close: this.id }));
     $("projector-buttons").prepend(this.close);
     $("projecting").addEventListener("close", () => {
@@ -46,7 +48,6 @@ export class Projector {
       this.draw(null);
     });
     new ResizeObserver(fit).observe($("projecting"));
-    new MutationObserver(fit).observe($("projected").querySelector(".queue"), { childList: true });
     setInterval(() => this.tick(), 500);
   }
 
@@ -54,6 +55,7 @@ export class Projector {
     this.id = poll.id;
     $("projecting").showModal();
     this.draw(poll);
+    this.drawOutage();
     this.on.opened();
   }
 
@@ -87,6 +89,11 @@ export class Projector {
     this.drawOutage();
   }
 
+  setWaiting(actions) {
+    this.waiting = actions;
+    this.drawOutage();
+  }
+
   onSilent({ polls }) {
     this.arePollsSilent = polls;
     this.drawOutage();
@@ -97,7 +104,11 @@ export class Projector {
   drawOutage() {
     const outage =
       this.outage || (this.arePollsSilent ? "The poll service is not responding." : "");
-    const text = outage && `${outage} Queued votes count only if the poll is still open after the outage.`;
+    // The audience must not see other queued moderation, which may name a classmate.
+    const queued = this.waiting.some(it => it.close === this.id)
+      ? "The poll will close after the outage, so queued votes may not count."
+      : "Queued votes count only if the poll is still open after the outage.";
+    const text = outage && `${outage} ${queued}`;
     if (text === $("projected-outage").textContent) return;
     $("projected-outage").textContent = text;
     $("projected-outage").hidden = !outage;

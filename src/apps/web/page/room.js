@@ -349,7 +349,7 @@ function drawWaiting() {
   reading.log.showWaiting(session.waiting(), status.isStuck());
   reading.log.showHiding(actions.filter(it => "hide" in it).map(it => it.hide));
   polls.setOwn(entry.you.name, actions);
-  moderation.setWaiting(actions);
+  for (const part of [moderation, projector]) part.setWaiting(actions);
   showQueue(status.isStuck() ? actions : []);
 }
 

@@ -87,7 +87,7 @@ export class Status {
   }
 }
 
-/** Lists actions that wait for the end of an outage, in the room and in the dialogs that cover it. */
+/** Lists actions that wait for the end of an outage, in the room and in the moderator's dialog. */
 export function showQueue(actions) {
   const text = ofQueue(actions);
   for (const element of document.querySelectorAll(".queue")) {
