@@ -59,7 +59,7 @@ export class Entry {
       // A claim may be on its way, so it cannot be canceled.
       if (this.claim) notify(`Your request for the name ${quoted(this.claim)} is queued.`, { topic: "name" });
     });
-    $("name-cancel").addEventListener("click", () => tab.set("reads", true));
+    $("name-cancel").addEventListener("click", () => this.you.name || tab.set("reads", true));
     $("copy").onclick = () => this.copyKey();
     // A double click or a long press selects only one word, which may be the secret.
     $("sign-in-key").onclick = () => $("sign-in-key").select();
