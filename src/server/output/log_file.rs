@@ -26,7 +26,7 @@ mod retention;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::damaged_part;
@@ -364,7 +364,8 @@ fn has_slot(line: &[u8]) -> bool {
     digits > 0 && line.get(digits) == Some(&b' ')
 }
 
-/// Opens a file of lines for appending, or creates it.
+/// Opens a file of lines for appending, or creates it. Only its owner can read a new file, because
+/// the lines include hidden messages.
 ///
 /// # Errors
 ///
@@ -376,7 +377,7 @@ pub(crate) fn open_to_append(path: &Path) -> Result<File, Error> {
             "cannot be used for output because it is not a regular file",
         )));
     }
-    let file = File::options().read(true).append(true).create(true).open(path);
+    let file = File::options().read(true).append(true).create(true).mode(0o600).open(path);
     let file = file.map_err(failed)?;
     file.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => Error::Busy(path.to_owned()),
