@@ -42,6 +42,8 @@ pub(crate) struct StatusLog {
     handovers: u64,
     /// The active version of the service.
     version: u32,
+    /// Whether the cluster has switched its hash function; `None` before the first call.
+    has_switched_hash: Option<bool>,
     /// The peers whose disputes are logged, with the time of that.
     disputes: BTreeMap<NodeId, Instant>,
 }
@@ -68,6 +70,7 @@ impl StatusLog {
         if self.is_transfer_failing && !was_failing {
             tracing::warn!(target: LOG_TARGET, "this node {TRANSFER_FAILS}");
         }
+        self.log_hash_switch(node.executor().archive().hash_switch().has_happened());
         let version = node.executor().version();
         if std::mem::replace(&mut self.version, version) < version && version > FIRST_VERSION {
             tracing::info!(
@@ -75,6 +78,17 @@ impl StatusLog {
                 version,
                 "service version {version} is now active; older binaries can no longer run as \
                  members"
+            );
+        }
+    }
+
+    /// Logs the switch of the hash function, unless the node has recovered it from its own store.
+    fn log_hash_switch(&mut self, has_switched: bool) {
+        if self.has_switched_hash.replace(has_switched) == Some(false) && has_switched {
+            tracing::info!(
+                target: LOG_TARGET,
+                "the cluster switched to the XXH3 hash function; releases before 0.11.0 can no \
+                 longer run as members or take backups"
             );
         }
     }

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -34,6 +34,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("operations::executed_logs::late_and_returning_nodes_report_the_same_view", views),
         test("operations::executed_logs::killed_nodes_continue_their_files", killed),
         test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),
+        test("operations::executed_logs::only_the_owner_can_read_a_new_file", private),
+        test("operations::executed_logs::the_hash_switch_is_logged_once", hash_switch),
         test("operations::executed_logs::holes_of_a_power_cut_keep_no_node_down", holes),
         test("operations::executed_logs::no_file_has_a_gap_after_a_cut", gap),
         test(
@@ -315,5 +317,43 @@ async fn full() -> Result<(), Failed> {
         1,
         "one warning"
     );
+    Ok(())
+}
+
+/// Fails if other users can read a new log file or trace, even after a rotation, or if a node
+/// changes the mode that the operator has given to a file.
+async fn private() -> Result<(), Failed> {
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let (cluster, node) = (TestCluster::by_addresses(1)?, NodeId(0));
+    let start = || cluster.spawn(node, &mut cluster.node(node, "--log-file=log --trace=trace"));
+    let mode = |name| cluster.path(name).metadata().map(|it| it.permissions().mode() & 0o777);
+    let mut process = start()?;
+    cluster.send("secret\n")?;
+    assert_eq!((mode("log")?, mode("trace")?), (0o600, 0o600));
+
+    fs::rename(cluster.path("log"), cluster.path("log.1"))?;
+    process.signal(Signal::HUP)?;
+    until("the node starts a new file", async || Ok(cluster.path("log").exists())).await?;
+    assert_eq!(mode("log")?, 0o600);
+
+    process.stop(Signal::TERM).await?;
+    fs::set_permissions(cluster.path("log"), fs::Permissions::from_mode(0o640))?;
+    let _process = start()?;
+    cluster.send("shared\n")?;
+    assert_eq!(mode("log")?, 0o640);
+    Ok(())
+}
+
+/// Fails if a node does not log the switch of the hash function, or logs it again after a restart.
+async fn hash_switch() -> Result<(), Failed> {
+    const LINE: &str = "switched to the XXH3 hash function";
+    let (mut cluster, node) = (TestCluster::running(1, &[]).await?, NodeId(0));
+    cluster.send("first\n")?;
+    cluster.wait_for_log(node, LINE).await?;
+    cluster.shut_down(node).await?;
+    cluster.restart(&[node]).await?;
+    cluster.send("second\n")?;
+    cluster.shut_down(node).await?;
+    assert_eq!(cluster.log(node).matches(LINE).count(), 1, "{}", cluster.log(node));
     Ok(())
 }
