@@ -139,7 +139,7 @@ impl Cause {
     /// Returns the variables with which a command meets this cause.
     fn variables(self, cluster: &TestCluster) -> Result<Vec<(&'static str, OsString)>, Failed> {
         Ok(match self {
-            Cause::NoCertificate => vec![("INDELIBLE_TLS", "off".into())],
+            Cause::NoCertificate => vec![("INDELIBLE_TLS", "off".into()), (VARIABLE, "".into())],
             Cause::NoRight => {
                 let mut member = cluster.offline("");
                 let mut variables = cluster.as_node(NodeId(0), &mut member).get_envs();

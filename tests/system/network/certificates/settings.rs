@@ -7,13 +7,14 @@ use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::exit::{MISSING, UNAVAILABLE, USAGE};
+use crate::support::exit::{CONFIG, MISSING, UNAVAILABLE, USAGE};
 use crate::support::{Run, TestCluster, data, http, indelible, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("network::certificates::a_gateway_with_addresses_uses_its_certificate", gateway),
         test("network::certificates::a_setting_that_cannot_apply_is_reported", reported),
+        test("network::certificates::only_the_flag_tls_off_overrides_a_certificate", tls_off),
     ]
 }
 
@@ -55,4 +56,30 @@ async fn reported() -> Result<(), Failed> {
         assert_eq!(status.fails(UNAVAILABLE, "")?.err.contains(WARNING), warns, "{name}");
     }
     Ok(())
+}
+
+/// Fails if a leftover `INDELIBLE_TLS=off` disables a certificate, or if the variable is refused
+/// although there is no certificate, or although `--tls` overrides it.
+async fn tls_off() -> Result<(), Failed> {
+    let cluster = TestCluster::running(1, &[]).await?;
+    cluster.expect_warnings(&["this node requires TLS"]);
+    let with_variable = |line: &str| {
+        let mut command = cluster.command(line);
+        command.env("INDELIBLE_TLS", "off");
+        command
+    };
+    for line in ["node --id=0 --init --store=new", "status", "kv get key", "lock ls", "web"] {
+        for (flag, source) in [("", "INDELIBLE_CERTS"), ("--certs=keys", "--certs")] {
+            let refused = with_variable(&format!("{line} {flag}")).run_async().await?;
+            let cause = format!("INDELIBLE_TLS=off would ignore the certificate in {source}.");
+            refused.fails(USAGE, &cause)?;
+        }
+    }
+    assert!(!cluster.path("new").exists());
+
+    with_variable("status --tls=require").run()?.success()?;
+    // The node's refusal shows that these commands connect without TLS.
+    with_variable("status --tls=off").run()?.fails(CONFIG, "requires TLS")?;
+    let without_certificate = with_variable("status").env("INDELIBLE_CERTS", "").run()?;
+    without_certificate.fails(CONFIG, "requires TLS").map(drop)
 }
