@@ -35,8 +35,9 @@ COPY --chmod=755 packaging/image/indelible-* /usr/local/bin/
 COPY --chmod=755 --from=program /indelible /usr/local/bin/indelible
 USER 10001:10001
 WORKDIR /home/indelible
-VOLUME /var/lib/indelible
 EXPOSE 7000 7080
+# There is no VOLUME instruction. It would create an anonymous volume, which passes the check for
+# lasting storage, although `docker run --rm` and the restart of a pod delete it.
 ENV INDELIBLE_VOLUME=/var/lib/indelible
 ENV INDELIBLE_HTTP=127.0.0.1:9700 HEALTH_PORT=9700 HEALTH_PATH=/livez
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["indelible-health"]

@@ -126,7 +126,8 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         return args.check.as_deref().map_or(Ok(()), check);
     };
     if !stream::is_stream(target) {
-        volume::check_inside(target)?;
+        let advice = "To write the backup to standard output instead, pass --to -";
+        volume::check_inside(target).map_err(|failure| failure.and(advice))?;
     }
     if !args.from_store.is_empty() {
         return from_stores(args, target);

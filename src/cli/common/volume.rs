@@ -1,12 +1,18 @@
 //! Protects files that are meant to last from vanishing with their container.
 //!
-//! The image sets `INDELIBLE_VOLUME` to the path of its volume. Without that variable, the program
-//! assumes that it runs in no container.
+//! The image sets `INDELIBLE_VOLUME` to the path at which users mount a volume. Without that
+//! variable, the program assumes that it runs in no container. An empty value turns the check off.
 
 use std::path::Path;
 
 use super::exit::{Failure, Status};
 use crate::storage::disk::mounts;
+
+const VARIABLE: &str = "INDELIBLE_VOLUME";
+
+pub(crate) fn is_in_container() -> bool {
+    std::env::var_os(VARIABLE).is_some()
+}
 
 /// Refuses a path for a new store or backup that would vanish with the container.
 pub(crate) fn check_inside(path: &Path) -> Result<(), Failure> {
@@ -25,14 +31,21 @@ pub(crate) fn warn_if_outside(path: &Path) {
 
 /// Returns a warning if `path`, which need not exist yet, is on no lasting mount of the container.
 pub(crate) fn warning(path: &Path) -> Option<String> {
-    let volume = std::env::var("INDELIBLE_VOLUME").ok().filter(|volume| !volume.is_empty())?;
-    (!is_lasting(&mounts::existing_part(path)?, &mounts::table()?)).then(|| {
-        format!(
-            "{} is not on a persistent volume and will be lost when this container is removed. Use \
-             a path in the volume {volume} or in a mounted directory",
-            path.display()
-        )
-    })
+    let volume = std::env::var(VARIABLE).ok().filter(|volume| !volume.is_empty())?;
+    let (existing, table) = (mounts::existing_part(path)?, mounts::table()?);
+    if is_lasting(&existing, &table) {
+        return None;
+    }
+    // The volume is no remedy if nothing is mounted there, or if the path is in it already.
+    let advice = match is_lasting(Path::new(&volume), &table) && !existing.starts_with(&volume) {
+        true => format!("Use a path in the volume {volume} or in a mounted directory"),
+        false => "Mount a volume or a directory of the host, and use a path in it".to_owned(),
+    };
+    Some(format!(
+        "{} is not on a persistent volume and will be lost when this container is removed. \
+         {advice}",
+        path.display()
+    ))
 }
 
 /// Whether a path is on another mount than the root, and not in memory.

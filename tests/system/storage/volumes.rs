@@ -1,6 +1,7 @@
 //! Tests of paths outside a container's volume. A tmpfs stands for such a path.
 
 use std::fs;
+use std::path::Path;
 
 use indelible::NodeId;
 use libtest_mimic::{Failed, Trial};
@@ -17,6 +18,7 @@ const OUTSIDE: &str = "is not on a persistent volume";
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test_if("storage::volumes::nothing_is_created_outside_a_volume", &[Need::Root], refused),
+        test_if("storage::volumes::only_a_mounted_volume_is_advised", &[Need::Root], advice),
         test_if("storage::volumes::volumes_and_existing_stores_work", &[Need::Root], allowed),
     ]
 }
@@ -53,6 +55,29 @@ async fn refused() -> Result<(), Failed> {
         assert!(entries(memory.path())?.is_empty(), "{command:?}");
     }
     assert_eq!(cluster.when_available("members").await?.success()?, members);
+    Ok(())
+}
+
+/// Fails if the image declares an anonymous volume, which would pass the check, if a refusal advises
+/// the directory that it has refused, or if it omits a volume that is mounted.
+async fn advice() -> Result<(), Failed> {
+    let dockerfile = include_str!("../../../packaging/Dockerfile");
+    assert!(!dockerfile.lines().any(|line| line.starts_with("VOLUME")));
+    let (cluster, memory) = (TestCluster::formatted(1)?, SmallDisk::mount(1)?);
+    let refusal = |volume: &Path| {
+        let mut backup = cluster.command("backup");
+        backup.arg("--to").arg(memory.path().join("room.backup")).env(VARIABLE, volume);
+        Ok::<_, Failed>(backup.run()?.fails(CONFIG, "pass --to -")?.err)
+    };
+    let unmounted = refusal(memory.path())?;
+    assert!(unmounted.contains("Mount a volume") && !unmounted.contains("in the volume"));
+
+    let mounted = cluster.path("mounted");
+    fs::create_dir(&mounted)?;
+    command("mount", "--bind").args([&mounted, &mounted]).run()?.success()?;
+    let refused = refusal(&mounted);
+    command("umount", "--lazy").arg(&mounted).run()?.success()?;
+    assert!(refused?.contains(&format!("in the volume {}", mounted.display())));
     Ok(())
 }
 
