@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use crate::cli::common::args::ClusterArgs;
+use crate::cli::common::args::{ClusterArgs, check_rereadable};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::shell::quote_os;
 use crate::cli::write_line;
@@ -154,7 +154,7 @@ pub(crate) fn run(args: &CertsArgs, matches: &ArgMatches) -> Result<(), Failure>
 
 fn make(args: &MakeArgs) -> Result<(), Failure> {
     let (cluster, out) = (args.cluster.cluster()?, &args.out.out);
-    let access = args.cluster.file().map_or(Ok(Access::of(&cluster)), Access::read)?;
+    let access = args.cluster.rereadable_file()?.map_or(Ok(Access::of(&cluster)), Access::read)?;
     access.members().try_for_each(check_member_name)?;
     let (folder, authority) = Folder::open_or_create(out, authority_name(&cluster))?;
     folder.check_belongs_to(authority_name(&cluster), &member_names(&cluster, &access))?;
@@ -284,6 +284,7 @@ impl From<cluster::Error> for FileError {
 
 /// Returns the names that the members of the cluster in `file` expect of the nodes with these ids.
 fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<String>, FileError> {
+    check_rereadable(file).map_err(FileError::Unusable)?;
     let (cluster, _id) = Cluster::read_with_id(file)?;
     let access = Access::read(file)?;
     folder.check_belongs_to(authority_name(&cluster), &member_names(&cluster, &access))?;

@@ -72,7 +72,10 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
         (Some(path), None) => {
             super::reconfiguration::check_all_listed(&present)?;
             let id = args.with_id.then(|| runtime.wait_for(settled_id(&present))).transpose()?;
-            crate::cli::write_line(&write(path, args.cluster.file(), &present, id)?)
+            // Only a new file begins as a copy of the cluster file.
+            let source =
+                if path.exists() { None } else { args.cluster.offline().rereadable_file()? };
+            crate::cli::write_line(&write(path, source, &present, id)?)
         }
         (None, failure) => {
             let text = if args.json {
@@ -148,7 +151,8 @@ fn to_json(present: &Present) -> Value {
 
 /// Returns a hint if the cluster file's members are out of date, or else an empty string.
 fn difference(file: Option<&Path>, present: &Present) -> String {
-    let Some(path) = file else { return String::new() };
+    // A pipe has been consumed, and cannot be updated.
+    let Some(path) = file.filter(|file| file.is_file()) else { return String::new() };
     let is_old =
         Cluster::read_with_id(path).is_ok_and(|(listed, _)| listed.nodes != present.cluster.nodes);
     let path = path.display();

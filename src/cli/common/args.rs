@@ -64,9 +64,9 @@ pub(crate) struct ClusterArgs {
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     #[arg(help_heading = HEADING)]
     faults: Option<u16>,
-    /// The id in the cluster file, once that is read. A pipe can be read only once.
+    /// The cluster and the id in the cluster file, once that is read. A pipe can be read only once.
     #[arg(skip)]
-    id_in_file: OnceLock<ClusterId>,
+    in_file: OnceLock<(Cluster, Option<ClusterId>)>,
 }
 
 impl ClusterArgs {
@@ -96,6 +96,11 @@ impl ClusterArgs {
     /// The cluster file, if one is given.
     pub(crate) fn file(&self) -> Option<&Path> {
         self.cluster_file.as_deref()
+    }
+
+    /// Like [`ClusterArgs::file`], for a caller that reads the file again. Refuses a pipe.
+    pub(crate) fn rereadable_file(&self) -> Result<Option<&Path>, Failure> {
+        self.file().map(|file| check_rereadable(file).map(|()| file)).transpose()
     }
 
     /// Whether any flag names a cluster.
@@ -221,15 +226,18 @@ impl ClusterArgs {
 
     /// Returns the id in the cluster file. Call this after [`cluster`](ClusterArgs::cluster).
     pub(crate) fn id_in_file(&self) -> Option<ClusterId> {
-        self.id_in_file.get().copied()
+        self.in_file.get().and_then(|(_, id)| *id)
     }
 
     /// Reads a cluster file, and checks the name of the cluster if one is given.
     fn read_file(&self, file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
-        let (cluster, id) = given_id::read_file(file)?;
-        if let Some(id) = id {
-            self.id_in_file.get_or_init(|| id);
-        }
+        let (cluster, _) = match self.in_file.get() {
+            Some(contents) => contents,
+            None => {
+                let contents = given_id::read_file(file)?;
+                self.in_file.get_or_init(|| contents)
+            }
+        };
         match name {
             Some(name) if name != cluster.short_name() => {
                 let (found, file) = (cluster.short_name(), file.display());
@@ -237,9 +245,24 @@ impl ClusterArgs {
                     format!("cluster file {file} describes cluster \"{found}\", not \"{name}\"");
                 Err(Failure::new(Status::Config, line))
             }
-            Some(_) | None => Ok(cluster),
+            Some(_) | None => Ok(cluster.clone()),
         }
     }
+}
+
+/// Refuses a pipe as the cluster file of a command that reads the file more than once. A second
+/// read would find the pipe empty, or wait for another writer.
+pub(crate) fn check_rereadable(file: &Path) -> Result<(), Failure> {
+    // A missing file is reported when it is read.
+    if file.is_file() || !file.exists() {
+        return Ok(());
+    }
+    let line = format!(
+        "cluster file {}: this command reads the file more than once, so it cannot be a pipe or a \
+         device. Save it as a regular file",
+        file.display()
+    );
+    Err(Failure::new(Status::Config, line))
 }
 
 /// Parses the value of `--f`, which is easily confused with `-f`.

@@ -53,6 +53,8 @@ impl RemoteArgs {
 
     /// Like [`RemoteArgs::cluster`], for a process that runs this node.
     pub(crate) fn cluster_for_node(&self, node: NodeId) -> Result<Cluster, Failure> {
+        // A node reads the file again later, possibly after it has created its store.
+        self.cluster.rereadable_file()?;
         self.prepared(self.cluster.cluster()?, Holder::Node(node))
     }
 
@@ -177,7 +179,7 @@ impl RemoteArgs {
         self.remember(&cluster);
         self.install_suggested_flags(&cluster);
         if let Some((mode, folder)) = self.selection().select(holder)? {
-            let tls = Tls::read(mode, &folder, &cluster, self.cluster.file())?;
+            let tls = Tls::read(mode, &folder, &cluster, self.cluster.rereadable_file()?)?;
             tls.warn_of_expiry();
             tls::install(&cluster, tls);
         }

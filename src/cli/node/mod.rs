@@ -129,7 +129,7 @@ pub(super) struct RunArgs {
     /// Append each executed command to this file, as `SLOT SENDER: text`. The file is reused after
     /// a restart, and repaired after a power failure. An existing file is rejected if it does not
     /// match the commands that this member has executed. To rotate the file, move it and send
-    /// SIGHUP
+    /// SIGHUP. A new file is readable only by its owner
     #[arg(long, env = "INDELIBLE_LOG_FILE", value_name = "FILE")]
     log_file: Option<PathBuf>,
     /// Append a trace of this member to this file, for `indelible audit --trace` and `indelible
@@ -251,7 +251,7 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
 
 /// Refuses a cluster file with an id or a membership change, because that cluster already exists.
 pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
-    let Some(file) = cluster.file() else { return Ok(()) };
+    let Some(file) = cluster.rereadable_file()? else { return Ok(()) };
     let key = if cluster.id_in_file().is_some() {
         "cluster_id"
     } else if Cluster::configuration_in(file)?.is_some() {

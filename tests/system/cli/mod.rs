@@ -15,6 +15,7 @@ mod first_steps;
 mod inspect;
 mod local_cluster;
 pub(crate) mod local_command;
+mod piped_file;
 mod readme;
 mod slips;
 mod startup;
@@ -39,6 +40,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         inspect::tests(),
         local_cluster::tests(),
         local_command::tests(),
+        piped_file::tests(),
         readme::tests(),
         slips::tests(),
         startup::tests(),
