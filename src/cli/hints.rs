@@ -12,13 +12,14 @@ use super::common::shell::{self, quote_os};
 
 /// Replaces clap's spelling suggestion with a specific hint, if there is one for this line.
 pub(super) fn add(error: &mut Error, root: &Command, line: &[OsString]) {
+    let command = line.iter().skip(1).find_map(|word| root.find_subcommand(word));
     let word = match error.kind() {
+        ErrorKind::MissingRequiredArgument => return name_variables(error, command),
         ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
         ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
         _ => None,
     };
     let Some(ContextValue::String(word)) = word else { return };
-    let command = line.iter().skip(1).find_map(|word| root.find_subcommand(word));
     let Some(program) = line.first().map(|path| shell::program_started_as(path)) else { return };
     let hint = match command {
         _ if word.starts_with('-') => for_flag(&program, command, word),
@@ -34,6 +35,19 @@ pub(super) fn add(error: &mut Error, root: &Command, line: &[OsString]) {
     error.remove(ContextKind::SuggestedSubcommand);
     error.remove(ContextKind::SuggestedArg);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(hint)]));
+}
+
+/// Names the variables of a gateway's missing flags, because Compose and systemd pass no flags.
+fn name_variables(error: &mut Error, command: Option<&Command>) {
+    let Some(web) = command.filter(|command| command.get_name() == "web") else { return };
+    let Some(ContextValue::Strings(missing)) = error.get(ContextKind::InvalidArg) else { return };
+    let hint = |usage: &String| {
+        let long = usage.strip_prefix("--")?.split(' ').next()?;
+        let variable = web.get_arguments().find(|it| it.get_long() == Some(long))?.get_env()?;
+        Some(StyledStr::from(format!("instead of --{long}, you can set {}", variable.display())))
+    };
+    let hints = missing.iter().filter_map(hint).collect();
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(hints));
 }
 
 fn for_command(program: &str, word: &str) -> Option<String> {

@@ -1,11 +1,12 @@
 //! The flags of the HTTP API, which `web` and `local` share.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::web::reach::Reach;
 use crate::apps::api::{self, TokenFile, TokenFileError};
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::cli::common::address;
@@ -17,6 +18,17 @@ use crate::server::transport::listener;
 
 /// The connections that streams must leave for other calls, unless that is over half of all.
 const CALL_CONNECTIONS: u64 = 512;
+
+/// The setting that gives the API's address, as messages name it.
+const FLAG: &str = "--api (or INDELIBLE_API)";
+
+/// The source of the web UI's join code or login, which the API must not bypass.
+pub(crate) enum EntryRule<'a> {
+    /// The flags or variables of this run.
+    Given,
+    /// An earlier run of `local`, which left this file.
+    Remembered(&'a Path),
+}
 
 #[derive(clap::Args)]
 pub(crate) struct ApiArgs {
@@ -59,9 +71,8 @@ impl ApiArgs {
         self.api.is_some()
     }
 
-    /// Reads the tokens and opens the port, if the API is on. `has_entry_rules` says whether the
-    /// page has a join code or a login, which the API must not bypass. Needs a tokio runtime.
-    pub(crate) fn open(&self, has_entry_rules: bool) -> Result<Option<Api>, Failure> {
+    /// Reads the tokens and opens the port, if the API is on. Needs a tokio runtime.
+    pub(crate) fn open(&self, entry_rule: Option<EntryRule<'_>>) -> Result<Option<Api>, Failure> {
         let Some(wanted) = &self.api else { return Ok(None) };
         let tokens = self.tokens.as_deref().map(|path| {
             TokenFile::read(path).map_err(|error| match error {
@@ -72,19 +83,23 @@ impl ApiArgs {
             })
         });
         let listed = self.api_tokens.as_deref().map(|list| {
-            TokenFile::of_list(list)
-                .map_err(|why| Failure::new(Status::Usage, format!("--api-tokens: {why}")))
+            TokenFile::of_list(list).map_err(|why| {
+                Failure::new(
+                    Status::Usage,
+                    format!("--api-tokens (or INDELIBLE_API_TOKENS): {why}"),
+                )
+            })
         });
         let tokens = tokens.or(listed).transpose()?;
         let listener = listener::listen(wanted).map_err(|error| match error {
             listener::Error::Taken(_) => {
                 let line =
-                    format!("{wanted} is already in use; choose a different address with --api");
+                    format!("{wanted} is already in use; choose a different address with {FLAG}");
                 Failure::new(Status::Unavailable, line)
             }
             listener::Error::Unknown(_, why) => {
                 let line =
-                    format!("--api {wanted}: {why}. Expected HOST:PORT, such as 127.0.0.1:7081");
+                    format!("{wanted}: {why}. {FLAG} expects HOST:PORT, such as 127.0.0.1:7081");
                 Failure::new(Status::Usage, line)
             }
             listener::Error::Other(..) | listener::Error::Unprotected(_) => {
@@ -92,17 +107,8 @@ impl ApiArgs {
             }
         })?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
-        let danger = if address.ip().to_canonical().is_loopback() {
-            has_entry_rules.then_some("let clients bypass the web UI's join code or login")
-        } else {
-            Some("let other machines write as any user without authentication")
-        };
-        if let (Some(danger), None) = (danger, &tokens) {
-            let line = format!(
-                "--api {wanted} would {danger}; pass --tokens FILE, with one `NAME SECRET` line \
-                 per client"
-            );
-            return Err(Failure::new(Status::Usage, line));
+        if tokens.is_none() {
+            check_needs_no_tokens(address, entry_rule)?;
         }
         Ok(Some(Api { listener, address, tokens, streams_max: self.streams_max()?.into() }))
     }
@@ -116,7 +122,8 @@ impl ApiArgs {
         if streams > room {
             let line = format!(
                 "--api-streams {streams}: the open file limit allows at most {room} streams; raise \
-                 the hard limit (shown by `ulimit -Hn`), or lower --api-streams"
+                 the hard limit (shown by `ulimit -Hn`), or lower --api-streams (or \
+                 INDELIBLE_API_STREAMS)"
             );
             return Err(Failure::new(Status::Usage, line));
         }
@@ -124,13 +131,39 @@ impl ApiArgs {
     }
 }
 
+/// Refuses an API without tokens that would admit more users than the web UI or this machine has.
+fn check_needs_no_tokens(
+    address: SocketAddr,
+    entry_rule: Option<EntryRule<'_>>,
+) -> Result<(), Failure> {
+    let danger = match entry_rule {
+        _ if listener::is_exposed(&address) => {
+            "let other machines write as any user without authentication".to_owned()
+        }
+        Some(EntryRule::Given) => "let clients bypass the web UI's join code or login".to_owned(),
+        Some(EntryRule::Remembered(record)) => format!(
+            "let clients bypass the join code of an earlier run. To stop requiring that code, \
+             delete {}",
+            record.display()
+        ),
+        None => return Ok(()),
+    };
+    let line = format!(
+        "without tokens, the API at {address} would {danger}. To require tokens, pass --tokens \
+         FILE (or INDELIBLE_TOKENS), with one `NAME SECRET` line per client, or list them in \
+         INDELIBLE_API_TOKENS"
+    );
+    Err(Failure::new(Status::Usage, line))
+}
+
 impl Api {
     /// Returns the startup message with the API's URL.
     pub(crate) fn line(&self) -> String {
-        format!(
-            "The API is running; see {}/v1/openapi.json for its routes",
-            http::url(self.address)
-        )
+        let state = match Reach::of(self.address) {
+            Reach::Container => "listens only inside this container",
+            Reach::Address | Reach::Network(_) | Reach::PublishedPort => "is running",
+        };
+        format!("The API {state}; see {}/v1/openapi.json for its routes", http::url(self.address))
     }
 
     /// Serves these clusters until `ending` is cancelled. `hosts` are the allowed DNS names.

@@ -1,6 +1,7 @@
 //! `indelible web`: the chat room in a browser.
 
 mod page;
+pub(super) mod reach;
 mod secrets;
 
 use std::path::{Path, PathBuf};
@@ -10,10 +11,10 @@ use futures_util::future::OptionFuture;
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Api, ApiArgs};
+use super::api::{Api, ApiArgs, EntryRule};
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
-use crate::cli::common::args::{ClusterArgs, service};
+use crate::cli::common::args::{ClusterArgs, check_rereadable, service};
 use crate::cli::common::certificate::{Holder, Selection, TlsFlag};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::suggested_flags::SuggestedFlags;
@@ -47,9 +48,9 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 /// at a majority of the addresses. It stays with that cluster, so restart the gateway if the
 /// cluster is restored or recreated.
 ///
-/// To listen beyond loopback, the web UI needs a join code, --user-header or --open. The web UI
-/// does not support TLS, so put a reverse proxy in front of it on an untrusted network. Press
-/// Ctrl-C to stop the gateway.
+/// To listen beyond loopback or behind a --trusted-proxy, the web UI needs a join code,
+/// --user-header or --open. The web UI does not support TLS, so put a reverse proxy in front of it
+/// on an untrusted network. Press Ctrl-C to stop the gateway.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -120,9 +121,9 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
         // The handler also keeps SIGHUP from ending a gateway that has nothing to reload.
         on_hangup(move || certificates.iter().for_each(Tls::renew))
             .map_err(|error| Failure::system(&error))?;
-        let page =
-            listen.map(|listen| WebPage::prepare(&args.page, listen, "--listen")).transpose()?;
-        let api = args.api.open(args.page.has_entry_rules())?;
+        let flag = "--listen (or INDELIBLE_WEB_LISTEN)";
+        let page = listen.map(|listen| WebPage::prepare(&args.page, listen, flag)).transpose()?;
+        let api = args.api.open(args.page.has_entry_rules().then_some(EntryRule::Given))?;
         for line in page.iter().map(WebPage::line).chain(api.iter().map(Api::line)) {
             crate::cli::write_line(&line)?;
         }
@@ -243,7 +244,9 @@ fn certificate(
 /// Checks the number of certificate folders against the number of cluster files.
 fn check_certs(certs: &[PathBuf], files: usize) -> Result<(), Failure> {
     if certs.len() > 1 && certs.len() != files {
-        return Err(usage("--certs: expected one directory, or one per cluster file"));
+        return Err(usage(
+            "--certs (or INDELIBLE_CERTS): expected one directory, or one per cluster file",
+        ));
     }
     Ok(())
 }
@@ -287,6 +290,7 @@ pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
 
 /// Installs the certificate for a cluster.
 fn install(mode: Mode, folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
+    check_rereadable(file)?;
     let tls = Tls::read(mode, folder, cluster, Some(file))?;
     let name = tls.name();
     // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.

@@ -51,7 +51,7 @@ impl Selection<'_> {
         };
         if directory.is_none() && self.tls.is_some() {
             let line = "--tls (or INDELIBLE_TLS) needs a certificate unless it is `off`; pass \
-                        --certs DIR";
+                        --certs DIR (or INDELIBLE_CERTS)";
             return Err(Failure::new(Status::Usage, line));
         }
         Ok(directory.map(|directory| (mode, directory)))
@@ -99,13 +99,17 @@ fn only_client(directory: &Path) -> Result<PathBuf, Failure> {
         [only] => return Ok(only.clone()),
         [] => format!(
             "the cluster file has a [tls] table, but no client certificate was found in {out}; \
-             pass --certs DIR. To create a certificate, run `{PROGRAM} certs client NAME --out \
-             {out}` on the machine that has the CA. If the cluster does not use TLS, pass --tls off"
+             pass --certs DIR (or INDELIBLE_CERTS). To create a certificate, run `{PROGRAM} certs \
+             client NAME --out {out}` on the machine that has the CA. If the cluster does not use \
+             TLS, pass --tls off (or INDELIBLE_TLS=off)"
         ),
         several => {
             let choices: Vec<_> = several.iter().map(quote_os).collect();
             let choices = choices.join(", ");
-            format!("found several client certificates; pass --certs with one of these: {choices}")
+            format!(
+                "found several client certificates; pass --certs (or INDELIBLE_CERTS) with one of \
+                 these: {choices}"
+            )
         }
     };
     Err(Failure::new(Status::Config, line))

@@ -281,8 +281,9 @@ async fn hidden_in_replay() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Runs `local` in an empty network namespace. Fails if a room beyond loopback has no join code or
-/// a new one on each start, if a code file is forgotten, or if a loopback room gets a code.
+/// Runs `local` in an empty network namespace. Fails if a room beyond loopback or behind a proxy has
+/// no join code or a new one on each start, if a code file is forgotten, if a loopback room gets a
+/// code, or if a refusal does not name the file that remembers the code.
 async fn join_code() -> Result<(), Failed> {
     let folder = data()?;
     let folder = folder.path();
@@ -304,7 +305,9 @@ async fn join_code() -> Result<(), Failed> {
     let link = format!("http://127.0.0.1:7080/#code={}", fs::read_to_string(&saved)?.trim());
     assert!(line.ends_with(&link), "{line}");
     assert_eq!(saved.metadata()?.permissions().mode() & 0o777, 0o600);
-    assert_eq!(code_line("0.0.0.0:7080").await?, Some(line));
+    for flags in ["0.0.0.0:7080", "127.0.0.1:7080 --trusted-proxy 127.0.0.1"] {
+        assert_eq!(code_line(flags).await?.as_ref(), Some(&line), "{flags}");
+    }
     assert_eq!(code_line("0.0.0.0:7080 --open").await?, None);
 
     fs::write(folder.join("code"), "swordfish")?;
@@ -313,11 +316,15 @@ async fn join_code() -> Result<(), Failed> {
         let line = code_line(address).await?.ok_or("no code")?;
         assert!(line.contains("still requires") && line.ends_with("/code"), "{line}");
     }
-    isolated("0.0.0.0:7080 --api").run()?.fails(64, "--tokens")?;
+    let remedy = "delete team/join-code.path";
+    isolated("--api").run()?.fails(64, "--tokens")?.fails(64, remedy)?;
     // This error shows that the room uses the remembered code.
     isolated("0.0.0.0:7080 --moderator-secret swordfish").run()?.fails(64, "same as the join")?;
     fs::remove_file(folder.join("code"))?;
-    isolated("0.0.0.0:7080").run()?.fails(78, "of an earlier run").map(drop)
+    isolated("0.0.0.0:7080").run()?.fails(78, "of an earlier run")?.fails(78, remedy)?;
+    fs::remove_file(folder.join("team/join-code.path"))?;
+    assert_eq!(code_line("--api").await?, None);
+    Ok(())
 }
 
 /// Fails if SIGHUP ends a `local` that serves the page, or if it ignores a new secret.

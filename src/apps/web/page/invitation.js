@@ -73,8 +73,8 @@ export class Invitation {
     }
     $("copy-invitation").textContent = "Copy";
     const local = "This address works only on this computer. Enter an address that others can " +
-      "reach. The gateway must listen on that address: pass --web 0.0.0.0:7080 to " +
-      "“indelible local”, or --listen 0.0.0.0:7080 to “indelible web”.";
+      "reach. The gateway prints one at startup if it runs as “indelible local --web " +
+      "0.0.0.0:7080” or “indelible web --listen 0.0.0.0:7080”.";
     const warning = page && isLoopback(page.hostname) ? local : "";
     $("invitation-error").textContent = page ? warning : "Enter an address, such as 10.0.0.1:7080.";
     $("projected-address").textContent = page?.href.replace(/^http:\/\/|\/$/g, "") ?? "";

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::reach::Reach;
 use super::secrets::{SecretSource, SecretSources};
 use super::usage;
 use crate::apps::web::monitor::GatewayMonitor;
@@ -45,8 +46,8 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
     pub(crate) join_code_file: Option<PathBuf>,
-    /// Serve the web UI to other machines even without a join code or a login. Anyone who can reach
-    /// it can then read and post messages
+    /// Serve the web UI to other machines or through a proxy even without a join code or a login.
+    /// Anyone who can reach it can then read and post messages
     #[arg(long, env = "INDELIBLE_WEB_OPEN", help_heading = HEADING)]
     pub(crate) open: bool,
     /// Secret that grants moderator access. Moderators can hide messages, close polls, and block or
@@ -64,7 +65,8 @@ pub(crate) struct PageArgs {
     #[arg(requires = "trusted_proxy", help_heading = HEADING)]
     user_header: Option<HeaderName>,
     /// IP address or network of a trusted proxy. Only a trusted proxy may set X-Forwarded-For and
-    /// the header named by --user-header
+    /// the header named by --user-header. Behind a proxy, the web UI needs a join code, a login or
+    /// --open, even on a loopback address
     #[arg(long, env = "INDELIBLE_TRUSTED_PROXY", value_name = "IP[/BITS]")]
     #[arg(value_delimiter = ',', value_parser = network, help_heading = HEADING)]
     trusted_proxy: Vec<IpNet>,
@@ -80,7 +82,9 @@ impl PageArgs {
     pub(crate) fn check_service(&self, runs_all: bool) -> Result<(), Failure> {
         if !runs_all && (self.moderator_secret.is_some() || self.moderator_secret_file.is_some()) {
             return Err(usage(
-                "moderation requires a cluster with service = \"all\"; omit the moderator secret",
+                "moderation requires a cluster with service = \"all\"; omit --moderator-secret (or \
+                 INDELIBLE_MODERATOR_SECRET) and --moderator-secret-file (or \
+                 INDELIBLE_MODERATOR_SECRET_FILE)",
             ));
         }
         Ok(())
@@ -99,26 +103,41 @@ impl PageArgs {
 pub(crate) struct WebPage {
     listener: TcpListener,
     address: SocketAddr,
+    /// The setting that gives the address, as messages name it.
+    flag: &'static str,
     settings: Settings,
     secrets: SecretSources,
 }
 
 impl WebPage {
     /// Like [`WebPage::bind`], but refuses to admit other machines unless the flags allow that.
-    pub(crate) fn prepare(args: &PageArgs, listen: &str, flag: &str) -> Result<WebPage, Failure> {
+    pub(crate) fn prepare(
+        args: &PageArgs,
+        listen: &str,
+        flag: &'static str,
+    ) -> Result<WebPage, Failure> {
         let page = WebPage::bind(args, listen, flag)?;
-        if page.is_beyond_loopback() && !args.has_entry_rules() && !args.open {
+        if page.is_exposed() && !args.has_entry_rules() && !args.open {
+            let entrance = match args.trusted_proxy.is_empty() {
+                true => format!("{listen}, the address in {flag},"),
+                false => "the proxy in --trusted-proxy (or INDELIBLE_TRUSTED_PROXY)".to_owned(),
+            };
             return Err(usage(format!(
-                "{flag} {listen} would let anyone who can reach it read and post in the chat room; \
-                 pass --join-code-file FILE, or --user-header behind an authenticating proxy, or \
-                 --open to admit everyone"
+                "anyone who can reach {entrance} could read and post in the chat room. Require a \
+                 join code with --join-code-file FILE (or INDELIBLE_JOIN_CODE_FILE, or the code \
+                 itself in INDELIBLE_JOIN_CODE), or a proxy's login with --user-header (or \
+                 INDELIBLE_USER_HEADER). To admit everyone, pass --open (or INDELIBLE_WEB_OPEN=1)"
             )));
         }
         Ok(page)
     }
 
     /// Reads the secrets, and binds `listen`, the value of `flag`. Must run inside a tokio runtime.
-    pub(crate) fn bind(args: &PageArgs, listen: &str, flag: &str) -> Result<WebPage, Failure> {
+    pub(crate) fn bind(
+        args: &PageArgs,
+        listen: &str,
+        flag: &'static str,
+    ) -> Result<WebPage, Failure> {
         let secrets = args.secrets()?;
         let listener = listener::listen(listen).map_err(|error| match error {
             listener::Error::Taken(address) => {
@@ -138,11 +157,12 @@ impl WebPage {
             trusted_proxies: args.trusted_proxy.clone(),
         };
         let settings = Settings { hosts: args.host.clone(), others: args.others.clone(), rules };
-        Ok(WebPage { listener, address, settings, secrets })
+        Ok(WebPage { listener, address, flag, settings, secrets })
     }
 
-    pub(crate) fn is_beyond_loopback(&self) -> bool {
-        !self.address.ip().to_canonical().is_loopback()
+    /// Whether other machines can reach the page. A proxy serves them even from loopback.
+    pub(crate) fn is_exposed(&self) -> bool {
+        listener::is_exposed(&self.address) || !self.settings.rules.trusted_proxies.is_empty()
     }
 
     /// Requires the join code in this file. Returns a link to the page that includes the code.
@@ -156,10 +176,30 @@ impl WebPage {
     /// Returns the startup message with the page's URL.
     pub(crate) fn line(&self) -> String {
         let (url, port) = (http::url(self.address), self.address.port());
-        if !self.address.ip().is_unspecified() {
-            return format!("The room is open at {url}/");
+        match Reach::of(self.address) {
+            Reach::Address => format!("The room is open at {url}/"),
+            Reach::Network(addresses) if addresses.is_empty() => {
+                format!(
+                    "The room is open at {url}/, and other machines can reach it on port {port}"
+                )
+            }
+            Reach::Network(addresses) => {
+                let urls: Vec<_> =
+                    addresses.iter().map(|address| format!("http://{address}:{port}/")).collect();
+                format!(
+                    "The room is open at {url}/, and on other machines at {}",
+                    urls.join(" or ")
+                )
+            }
+            Reach::PublishedPort => {
+                format!("The room is open at {url}/ if this container's port {port} is published")
+            }
+            Reach::Container => format!(
+                "The web UI listens only inside this container, at {url}/. To reach it from the \
+                 host, set {} to 0.0.0.0:{port}, and publish that port",
+                self.flag
+            ),
         }
-        format!("The room is open at {url}/, and other machines can reach it on port {port}")
     }
 
     /// Serves these clusters until `ending` is cancelled.

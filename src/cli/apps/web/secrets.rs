@@ -53,7 +53,8 @@ impl SecretSource {
     ) -> Result<SecretSource, Failure> {
         let mut source = SecretSource { what, label, text: None, file: None };
         if let Some(given) = given {
-            let flag = format!("--{}", what.replace(' ', "-"));
+            let flag =
+                format!("--{} (or INDELIBLE_{})", what.replace(' ', "-"), label.to_uppercase());
             let bad = |why| Failure::new(Status::Usage, format!("{flag}: {why}"));
             source.text = Some(parse(given, &flag).map_err(bad)?);
         } else if let Some(path) = path {

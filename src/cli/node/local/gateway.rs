@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::join_code;
 use crate::apps::web::room::Clusters;
-use crate::cli::apps::api::{Api, ApiArgs};
+use crate::cli::apps::api::{Api, ApiArgs, EntryRule};
 use crate::cli::apps::web::{self, DEFAULT_LISTEN, PageArgs, WebPage};
 use crate::cli::common::address;
 use crate::cli::common::exit::{Failure, Status};
@@ -22,8 +22,8 @@ use crate::text::invocation::CLUSTER_FLAGS;
 #[derive(clap::Args)]
 pub(super) struct GatewayArgs {
     /// Serve the web UI at this address, 127.0.0.1:7080 by default. Use 0.0.0.0:7080 to allow
-    /// access from other machines. Without a join code, a login or --open, `local` then generates
-    /// a join code
+    /// access from other machines. With such an address or with --trusted-proxy, `local` generates
+    /// a join code unless you pass a join code, a login or --open
     #[arg(long, env = "INDELIBLE_WEB", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = DEFAULT_LISTEN)]
     web: Option<String>,
@@ -53,7 +53,12 @@ impl GatewayArgs {
             true => join_code::remembered(dir)?,
             false => None,
         };
-        let api = self.api.open(self.page.has_entry_rules() || remembered_code.is_some())?;
+        let record = join_code::record(dir);
+        let entry_rule = match remembered_code {
+            Some(_) => Some(EntryRule::Remembered(&record)),
+            None => self.page.has_entry_rules().then_some(EntryRule::Given),
+        };
+        let api = self.api.open(entry_rule)?;
         Ok(Gateway { page, api, hosts: self.page.host.clone(), remembered_code, code_line: None })
     }
 
@@ -73,15 +78,16 @@ impl GatewayArgs {
             if !file.exists() {
                 let line = format!(
                     "the join code file of an earlier run, {}, is missing; pass --join-code-file \
-                     FILE, or --open to admit everyone",
-                    file.display()
+                     FILE, or --open to admit everyone. To forget that file, delete {}",
+                    file.display(),
+                    join_code::record(dir).display()
                 );
                 return Err(Failure::new(Status::Config, line));
             }
             page.require_code(file)?;
             gateway.code_line =
                 Some(format!("The room still requires the join code in {}", file.display()));
-        } else if page.is_beyond_loopback() && self.lacks_entry_flags() {
+        } else if page.is_exposed() && self.lacks_entry_flags() {
             let file = join_code::generated(dir)?;
             let link = page.require_code(&file)?;
             gateway.code_line =

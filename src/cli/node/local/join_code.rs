@@ -19,9 +19,14 @@ const REMEMBERED: &str = "join-code.path";
 /// The number of hexadecimal digits in a generated code. That many digits of a UUID are random.
 const DIGITS: usize = 12;
 
+/// Returns the file in which `local` remembers the path of the code file.
+pub(super) fn record(dir: &Path) -> PathBuf {
+    dir.join(REMEMBERED)
+}
+
 /// Returns the code file that an earlier run was given.
 pub(super) fn remembered(dir: &Path) -> Result<Option<PathBuf>, Failure> {
-    let record = dir.join(REMEMBERED);
+    let record = record(dir);
     match fs::read(&record) {
         Ok(path) => Ok(Some(OsString::from_vec(path).into())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -32,13 +37,13 @@ pub(super) fn remembered(dir: &Path) -> Result<Option<PathBuf>, Failure> {
 /// Records the code file for later runs, which may have a different working directory.
 pub(super) fn remember(dir: &Path, file: &Path) -> Result<(), Failure> {
     let file = std::path::absolute(file).map_err(|error| Failure::file(file, &error))?;
-    let record = dir.join(REMEMBERED);
+    let record = record(dir);
     fs::write(&record, file.as_os_str().as_bytes()).map_err(|error| Failure::file(&record, &error))
 }
 
 /// Forgets the earlier codes, so that a code that was replaced does not become valid again.
 pub(super) fn forget(dir: &Path) -> Result<(), Failure> {
-    for path in [dir.join(REMEMBERED), dir.join(GENERATED)] {
+    for path in [record(dir), dir.join(GENERATED)] {
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != ErrorKind::NotFound
         {

@@ -38,6 +38,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             &[Need::Network],
             open_room,
         ),
+        test("web::gateway::a_room_behind_a_proxy_needs_a_code_a_login_or_open", proxied_room),
+        test("web::gateway::refusals_name_the_variables", variables),
         test("web::gateway::a_proxy_works_or_is_explained", proxy),
         test("web::gateway::each_kind_of_message_has_a_limit", limits),
         test("web::gateway::an_idle_tab_stays_connected", idle_tab),
@@ -191,6 +193,46 @@ async fn open_room() -> Result<(), Failed> {
         let mut web = isolated(flags).stdout(Stdio::piped()).stderr(Stdio::null()).start()?;
         web.stdout.as_mut().ok_or("a pipe")?.read_exact(&mut [0])?;
         web.stop(Signal::INT).await?;
+    }
+    Ok(())
+}
+
+/// Fails if a gateway on loopback admits everyone who reaches its proxy, or if a join code, a login
+/// or `--open` is not enough.
+async fn proxied_room() -> Result<(), Failed> {
+    let cluster = running(Cluster::with_all_services).await?;
+    let mut web = cluster.command("web --listen=127.0.0.1:0 --trusted-proxy=127.0.0.1");
+    web.run_async().await?.fails(exit::USAGE, "anyone who can reach the proxy")?;
+    for flags in ["--open", "--join-code blue-tiger-42", "--user-header X"] {
+        let web = Web::of(&[&cluster], &format!("--trusted-proxy=127.0.0.1 {flags}"))?;
+        web.http("GET /", "").await?.expect(200)?;
+    }
+    Ok(())
+}
+
+/// Fails if a refusal names only flags, which users of Compose and systemd do not set.
+async fn variables() -> Result<(), Failed> {
+    let cluster = TestCluster::formatted(1)?;
+    let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let taken = taken.local_addr()?;
+    for (settings, named) in [
+        ("WEB_LISTEN=0 TRUSTED_PROXY=::1", "TRUSTED_PROXY JOIN_CODE_FILE USER_HEADER WEB_OPEN=1"),
+        ("API=0 JOIN_CODE=blue-tiger-42", "TOKENS API_TOKENS"),
+        ("API=0 API_TOKENS=short", "API_TOKENS"),
+        ("WEB_LISTEN=0 MODERATOR_SECRET=two\nlines", "MODERATOR_SECRET"),
+        ("USER_HEADER=X", "TRUSTED_PROXY"),
+        ("TOKENS=tokens.txt", "API"),
+        (&format!("WEB_LISTEN={taken}"), "WEB_LISTEN"),
+        (&format!("API={taken}"), "API"),
+    ] {
+        let mut web = cluster.command("web");
+        for (name, value) in settings.split(' ').filter_map(|setting| setting.split_once('=')) {
+            web.env(format!("INDELIBLE_{name}"), value);
+        }
+        let output = web.run_async().await?;
+        for name in named.split(' ') {
+            assert!(output.err.contains(&format!("INDELIBLE_{name}")), "{name}: {output:?}");
+        }
     }
     Ok(())
 }

@@ -163,7 +163,7 @@ async fn moderators() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
     cluster.expect_warnings(&["loaded a new moderator secret"]);
     fs::write(cluster.path("secret"), "the-old-words\n")?;
-    let flags = "--trusted-proxy=127.0.0.1 --moderator-secret-file=secret";
+    let flags = "--open --trusted-proxy=127.0.0.1 --moderator-secret-file=secret";
     let mut web = Web::start(&cluster, &mut cluster.command(&format!("web {flags}")))?;
     let mut ann = member(&web, "ann").await?;
     let (first, second) = (ann.say("ann", "one").await?, ann.say("ann", "two").await?);
