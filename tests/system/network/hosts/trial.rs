@@ -9,6 +9,7 @@ use libtest_mimic::Failed;
 use super::Scenario;
 use super::network::Hosts;
 use super::systemd::manual::{RUNNING, steps};
+use crate::support::http::Http;
 use crate::support::{Run, command, entries, exit, until};
 
 pub(super) const NAME: &str = "trial::the_recipe_for_three_machines_admits_no_stranger";
@@ -37,9 +38,10 @@ impl Machine {
 }
 
 /// Fails if a step needs a flag or a file that the page omits, if the CA's key or another node's key
-/// leaves the first machine, or if a host without a certificate gets any data.
+/// leaves the first machine, if other machines cannot open the web UI at the address that it prints,
+/// or if a host without a certificate gets any data.
 async fn recipe(data: PathBuf) -> Result<(), Failed> {
-    let [file, prepare, start, check] = steps(RUNNING, "Run on three machines");
+    let [file, prepare, start, check, web] = steps(RUNNING, "Run on three machines");
     let hosts = Hosts::make(4)?;
     let mut machines = Vec::new();
     for place in hosts.places() {
@@ -75,6 +77,16 @@ async fn recipe(data: PathBuf) -> Result<(), Failed> {
         member.shell(&check.join("\n")).run()?.prints(0, " ann: hello\n")?;
     }
     members[1].shell("indelible kv put -f trial password hunter2").run()?.success()?;
+
+    let [code, _, gateway, shown] = web.trim().lines().collect::<Vec<_>>()[..] else {
+        return Err(format!("unexpected steps: {web}").into());
+    };
+    let log = data.join("web.log");
+    let mut gateway = members[0].shell(&format!("{code}\nexec {gateway}"));
+    nodes.push(gateway.stdout(File::create(&log)?).start()?);
+    until(shown, async || Ok(fs::read_to_string(&log)?.contains(&format!("{shown}\n")))).await?;
+    let page = Http::new("10.0.0.1:7080");
+    until("the web UI is ready", async || Ok(page.is_ok("/readyz"))).await?;
 
     let flags = "--replicas 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000 --cluster-name trial \
                  --service all";

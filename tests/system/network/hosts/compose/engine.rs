@@ -19,7 +19,7 @@ use super::super::network::Hosts;
 use crate::support::need;
 use crate::support::{Child, PROGRAM, Run, command, released, until};
 
-const PAGE: &str = include_str!("../../../../../docs/containers.md");
+pub(super) const PAGE: &str = include_str!("../../../../../docs/containers.md");
 
 /// The user who owns the checkout.
 pub(super) const OWNER: u32 = 1234;

@@ -17,7 +17,7 @@ use super::{Scenario, id_in};
 use crate::support::http::Http;
 use crate::support::need::Need;
 use crate::support::{Run, command, data, entries, exit, released, until};
-use engine::{Engine, OWNER, give};
+use engine::{Engine, OWNER, PAGE, give};
 
 const REPEAT: &str = "compose::is_safe_to_repeat";
 const UPGRADE: &str = "compose::takes_over_the_volumes_of_a_release";
@@ -26,8 +26,12 @@ const SETTINGS: &str = "compose::settings_reach_the_page_and_the_api";
 const RESTORE: &str = "compose::a_backup_on_the_host_is_restored";
 const LIVE: &str = "compose::live_view_buttons_require_the_key";
 const LOGS: &str = "compose::nodes_log_at_info_unless_the_user_sets_a_level";
+const PROXY: &str = "compose::the_page_behind_a_proxy_needs_a_join_code";
+const SALVAGE: &str = "compose::the_last_volume_is_restored_with_any_folder";
+const ALONE: &str = "compose::local_in_the_image_says_who_can_reach_it";
 
-pub(super) const NAMES: [&str; 7] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE, LOGS];
+pub(super) const NAMES: [&str; 10] =
+    [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE, LOGS, PROXY, SALVAGE, ALONE];
 
 const NODES: [&str; 3] = ["node0", "node1", "node2"];
 
@@ -52,6 +56,9 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
             SETTINGS => settings(engine).await,
             RESTORE => restore(engine).await,
             LOGS => logs(engine).await,
+            PROXY => proxy(engine).await,
+            SALVAGE => salvage(engine).await,
+            ALONE => alone(engine).await,
             _ => live::buttons(engine).await,
         }
     }))
@@ -174,12 +181,11 @@ fn tools(engine: &Engine) -> Result<(), Failed> {
     let replay = engine.run("cli", "replay --seed 1 --to run.html")?.run()?;
     assert_eq!((replay.status, &*replay.err), (0, ""));
     assert_eq!(engine.file("run.html").metadata()?.uid(), OWNER);
-    let warning = "in the volume /var/lib/indelible";
-    engine.run("cli", "master --keep")?.run()?.fails(0, warning)?;
+    engine.run("cli", "master --keep")?.run()?.fails(0, "Mount a volume")?;
     engine
         .run("node0", "format --id 0 --ballast 0 --store team")?
         .run()?
-        .fails(exit::CONFIG, warning)?;
+        .fails(exit::CONFIG, "in the volume /var/lib/indelible")?;
     Ok(())
 }
 
@@ -218,6 +224,71 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
     until("the API is ready", is_ready).await?;
     let log = engine.log("page");
     assert!(!log.contains("http://0.0.0.0") && !log.contains(SECRET), "{log}");
+    Ok(())
+}
+
+/// Fails if the image opens the room behind a proxy because its port is published on loopback, or
+/// if a join code or an explicit opt-out is not enough.
+async fn proxy(mut engine: Engine) -> Result<(), Failed> {
+    const SETTING: &str = "INDELIBLE_TRUSTED_PROXY=127.0.0.1";
+    let by_flag = "web --listen 0.0.0.0:7080 --trusted-proxy=127.0.0.1";
+    for (settings, line) in [(SETTING, ""), ("", by_flag)] {
+        engine.set_env(settings)?;
+        engine.run("page", line)?.run_async().await?.fails(exit::USAGE, "INDELIBLE_JOIN_CODE")?;
+    }
+    for remedy in ["INDELIBLE_JOIN_CODE=green-tea-at-four", "INDELIBLE_WEB_OPEN=1"] {
+        engine.set_env(&format!("{SETTING}\n{remedy}"))?;
+        engine.start("page", "")?;
+        let page = Http::new(format!("{}:7080", engine.address("page")));
+        until("the gateway listens", async || Ok(page.is_ok("/livez"))).await?;
+        engine.stop("page").await?;
+    }
+    Ok(())
+}
+
+/// Follows the recipe for two lost volumes. Fails if `restore` cannot see the backup when
+/// `INDELIBLE_FOLDER` is a different directory.
+async fn salvage(mut engine: Engine) -> Result<(), Failed> {
+    let between = |start: &str, end: &str| {
+        let found = PAGE.split_once(start).and_then(|(_, rest)| rest.split_once(end));
+        found.map(|(text, _)| text).ok_or("the page has no such recipe")
+    };
+    engine.up().await?;
+    send(&engine, "saved\n")?;
+    let is_everywhere = async || Ok(engine.run("cli", "verify")?.run()?.out.contains("identical"));
+    until("node 2 has the message", is_everywhere).await?;
+    engine.down().await?;
+    for node in ["node0", "node1"] {
+        fs::remove_dir_all(engine.volume(node))?;
+    }
+    engine.run("node2", between("run --rm node2 ", " &&")?)?.run()?.success()?;
+    engine.set_env("INDELIBLE_CLUSTER_NAME=room2\nINDELIBLE_FOLDER=./elsewhere")?;
+    engine.run("restore", between("from that volume: pass `", "`")?)?.run()?.success()?;
+    engine.up().await?;
+    assert!(send(&engine, "again\n")?.contains("saved"));
+    Ok(())
+}
+
+/// Runs the page's `docker run` example. Fails if the host cannot reach its web UI, or if `local`
+/// reports an open room although it listens on the container's loopback address.
+async fn alone(mut engine: Engine) -> Result<(), Failed> {
+    let example = PAGE.lines().find(|line| line.trim_start().starts_with("local /var/lib/"));
+    let example = example.ok_or("the page has no such example")?;
+    engine.services["page"]["entrypoint"] = json!(["indelible"]);
+    engine.services["page"]["environment"] = json!({});
+    for (line, message, is_reachable) in [
+        (example, "To join, open http://127.0.0.1:7080/#code=", true),
+        (example.trim_end_matches("0.0.0.0:7080"), "listens only inside this container", false),
+    ] {
+        engine.start("page", line)?;
+        until("the cluster has started", async || Ok(engine.log("page").contains("Ctrl-C")))
+            .await?;
+        let log = engine.log("page");
+        assert!(log.contains(message) && log.contains("room is open") == is_reachable, "{log}");
+        let page = Http::new(format!("{}:7080", engine.address("page")));
+        assert_eq!(page.is_ok("/livez"), is_reachable);
+        engine.stop("page").await?;
+    }
     Ok(())
 }
 
