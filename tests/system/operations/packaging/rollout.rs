@@ -8,7 +8,8 @@ use crate::support::{Run, command};
 const ONE_ROUND: &str = r#"
     kubectl() {
         case "$1 $2" in
-            "get statefulset") echo "1 1 $COUNT new" ;;
+            "get statefulset") case $5 in *replicas*) echo "1 1 $COUNT new" ;; esac ;;
+            "get configmap") echo pinned ;;
             "get pods") echo "$PODS" ;;
             "delete pod") echo "deleted $3" ;;
         esac
@@ -31,6 +32,7 @@ const ROUNDS: &str = r#"
         case "$1 $2" in
             "get statefulset") echo "1 1 3 new" ;;
             "get pods") eval "echo \"\$pods_at_$now\"" ;;
+            "get events") return 1 ;;
         esac
     }
     date() { echo "$now"; }

@@ -4,7 +4,7 @@ use libtest_mimic::Failed;
 
 use super::APPLY;
 use super::operator::{Operator, commands};
-use crate::support::{Run, until};
+use crate::support::{Run, exit, until};
 
 const SCHEDULER: &str = "kube-scheduler --kubeconfig=config --leader-elect=false --secure-port=0";
 
@@ -110,6 +110,70 @@ pub(super) async fn five(operator: &mut Operator) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Creates events for member 0: its last warning first, and then an older warning, a later event
+/// that is no warning, and a later warning of the pod that it has replaced.
+const EVENTS: &str = r#"
+    uid=$(kubectl get pod indelible-0 -o 'jsonpath={.metadata.uid}')
+    event() {
+        echo "{apiVersion: v1, kind: Event, metadata: {name: $1}, type: $2, reason: FailedMount,
+            message: $1, lastTimestamp: '2026-01-01T00:00:0$3Z',
+            involvedObject: {kind: Pod, namespace: room, name: indelible-0, uid: $4}}"
+        echo ---
+    }
+    { echo ---; event last Warning 2 $uid; event older Warning 1 $uid; event normal Normal 3 $uid
+        event replaced Warning 4 other; } | kubectl apply -f -"#;
+
+/// Fails if `rollout` replaces a ready member although a Secret or the pinned ID is missing, if it
+/// demands the Secret of a member that does not exist, if it leaves a crashed member alone, or if it
+/// does not say why a pod stays down.
+pub(super) async fn guards(operator: &mut Operator) -> Result<(), Failed> {
+    operator.plane.serve(SCHEDULER)?;
+    operator.plane.serve(CONTROLLERS)?;
+    run(operator, &format!("names='a b c'{MACHINES}\n{APPLY}"))?;
+    placed(operator, 3).await?;
+    (0..3).try_for_each(|id| set_ready(operator, id, "True"))?;
+    run(operator, "kubectl rollout restart statefulset/indelible")?;
+    let refuses = async |operator: &Operator, remedy: &str| {
+        let output = operator.plane.shell("packaging/kubernetes/rollout").run_async().await?;
+        assert!(!output.fails(exit::CONFIG, remedy)?.out.contains("deleted"));
+        Ok::<_, Failed>(())
+    };
+    refuses(operator, "enable the plaintext overlay").await?;
+    run(operator, "for id in 0 1; do kubectl create secret generic indelible-node-$id; done")?;
+    refuses(operator, "the Secret indelible-node-2 is missing").await?;
+    run(operator, "kubectl create secret generic indelible-node-2")?;
+    refuses(operator, "First run packaging/kubernetes/pin").await?;
+    run(operator, "kubectl delete secret indelible-node-{0,1,2}")?;
+
+    let crashed = "{conditions: [{type: Ready, status: 'False'}], containerStatuses: \
+                   [{name: node, state: {waiting: {reason: CrashLoopBackOff}}}]}";
+    run(
+        operator,
+        &format!("kubectl patch pod indelible-0 --subresource=status -p \"status: {crashed}\""),
+    )?;
+    rollout_advice(operator, "\"indelible-0\" deleted").await?;
+    run(operator, "kubectl delete pod indelible-0 --force")?;
+    placed(operator, 3).await?;
+    run(operator, EVENTS)?;
+    rollout_advice(operator, "the last warning for indelible-0 is FailedMount: last").await?;
+
+    set_ready(operator, 0, "True")?;
+    operator.enable("plaintext")?;
+    run(operator, APPLY)?;
+    refuses(operator, "the cluster ID is not pinned").await?;
+    let pinned = format!("INDELIBLE_CLUSTER_ID: \"{:032}\"", 1);
+    operator.edit("settings.yaml", "# INDELIBLE_CLUSTER_ID: \"ID\"", &pinned)?;
+    run(operator, APPLY)?;
+    rollout_advice(operator, "\"indelible-2\" deleted").await.map(drop)
+}
+
+/// Reports that a member's pod is running, with this value of its condition `Ready`.
+fn set_ready(operator: &Operator, id: usize, is_ready: &str) -> Result<(), Failed> {
+    let status = format!("{{phase: Running, conditions: [{{type: Ready, status: '{is_ready}'}}]}}");
+    let patch = format!("kubectl patch pod indelible-{id} --subresource=status");
+    run(operator, &format!("{patch} -p \"status: {status}\"")).map(drop)
+}
+
 /// Runs `rollout` until it prints this advice, and returns its output.
 async fn rollout_advice(operator: &Operator, advice: &str) -> Result<String, Failed> {
     run(operator, ": > advice.log")?;
@@ -131,14 +195,7 @@ async fn shares(operator: &Operator, members: usize) -> Result<Vec<usize>, Faile
 /// Applies a change while member 0 is not ready, and checks that only its pod is replaced.
 async fn upgrade_without_member_0(operator: &Operator) -> Result<(), Failed> {
     for (id, is_ready) in ["False", "True", "True"].iter().enumerate() {
-        let status =
-            format!("{{phase: Running, conditions: [{{type: Ready, status: '{is_ready}'}}]}}");
-        run(
-            operator,
-            &format!(
-                "kubectl patch pod indelible-{id} --subresource=status -p \"status: {status}\""
-            ),
-        )?;
+        set_ready(operator, id, is_ready)?;
     }
     run(operator, APPLY)?;
     let rollout = "exec packaging/kubernetes/rollout > rollout.log 2>&1";

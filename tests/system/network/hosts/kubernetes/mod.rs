@@ -24,8 +24,9 @@ const DAILY: &str = "kubernetes::survives_a_rollout_and_lost_volumes";
 const RESTORE: &str = "kubernetes::a_nightly_backup_is_restored_with_tls_into_five";
 const MACHINES: &str = "kubernetes::a_drain_and_a_rollout_keep_the_majority";
 const FIVE: &str = "kubernetes::machine_hosts_at_most_two_of_five_members";
+const GUARDS: &str = "kubernetes::rollout_needs_the_pin_and_the_secrets";
 
-pub(super) const NAMES: [&str; 5] = [ADMISSION, DAILY, RESTORE, MACHINES, FIVE];
+pub(super) const NAMES: [&str; 6] = [ADMISSION, DAILY, RESTORE, MACHINES, FIVE, GUARDS];
 
 const APPLY: &str = "kubectl apply -k packaging/kubernetes";
 
@@ -53,6 +54,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
             DAILY => daily(&mut operator).await,
             MACHINES => machines::play(&mut operator).await,
             FIVE => machines::five(&mut operator).await,
+            GUARDS => machines::guards(&mut operator).await,
             _ => restore(&mut operator).await,
         }
     }))
