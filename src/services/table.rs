@@ -98,7 +98,8 @@ static SERVICES: [ServiceSpec; 4] = [
         has_fencing_tokens: true,
         has_supervisor: true,
         is_from_supervisor: all::is_from_supervisor,
-        example: "indelible chat -f FILE --name ann",
+        // The user may have claimed any person's name in the web UI.
+        example: "indelible chat -f FILE --name terminal",
     },
 ];
 

@@ -378,7 +378,7 @@ async fn one_command() -> Result<(), Failed> {
         let page = get(&printed, "The room is open", "/", "")?.expect(200)?;
         assert!(page.contains("<script"), "{page}");
         let client = printed.iter().find(|it| it.contains("indelible chat")).ok_or("a client")?;
-        typed(folder, client)?.run_with(format!("{text}\n"))?.prints(0, " ann: hello\n")?;
+        typed(folder, client)?.run_with(format!("{text}\n"))?.prints(0, " terminal: hello\n")?;
         get(&printed, "The API", "/v1/lines", "wrong")?.expect(401)?;
         let lines = get(&printed, "The API", "/v1/lines", SECRET)?.body;
         assert!(lines.contains(&format!("\"{text}\"")), "{lines}");

@@ -116,8 +116,13 @@ async fn journey() -> Result<(), Failed> {
     assert!(README.contains("```sh\nmake run "));
     let mut cluster = Terminal::start(checkout.shell("make run"))?;
     let banner = cluster.read_through("Ctrl-C stops")?;
+    // A name that a newcomer has claimed in the web UI must not break the commands.
+    let browser = Browser::start()?;
+    browser.go(rest_of_line(&banner, "The room is open at ")?)?;
+    browser.join("ann")?;
+    drop(browser);
     let chat = rest_of_line(&banner, "In another terminal, run: ")?;
-    checkout.shell(chat).run_with("pasted\n")?.prints(0, "ann: pasted")?;
+    checkout.shell(chat).run_with("pasted\n")?.prints(0, "terminal: pasted")?;
     for link in banner.split_whitespace().filter(|word| word.starts_with("http://")) {
         checkout.shell(&format!("curl --fail {link}")).run()?.success()?;
     }
