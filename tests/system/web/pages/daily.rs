@@ -36,10 +36,10 @@ pub(super) async fn lesson() -> Result<(), Failed> {
     let size = json!({ "width": 360, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;
     browser.go(&link)?;
-    browser.tap("#name-cancel")?;
+    browser.click("#name-cancel")?;
     teacher.front()?.sees("#names", "1 without a name")?;
     browser.sees("#people-count", "2")?;
-    student.front()?.tap("#me")?;
+    student.front()?.click("#me")?;
     browser.join("Kim Park")?;
 
     phone(&teacher, &student)?;
@@ -54,9 +54,9 @@ fn invite(browser: &Browser, address: &str) -> Result<String, Failed> {
     browser.sees("#empty", "This room is empty.")?;
     browser.sees_no("#locks, #dots")?;
     browser.check_accessibility()?;
-    browser.tap("#show-nodes")?;
+    browser.click("#show-nodes")?;
     browser.sees("#state", "1 of 1 node is up.")?;
-    browser.tap("#empty .invite")?;
+    browser.click("#empty .invite")?;
     browser.sees("#invitation-error", "only on this computer")?;
     browser.sees("#invitation-error", "--web 0.0.0.0:7080")?;
     browser.fill("#address", address)?;
@@ -65,7 +65,7 @@ fn invite(browser: &Browser, address: &str) -> Result<String, Failed> {
     let link = browser.run("return invitation.value")?;
     let scan = format!("{}\n{}", fs::read_to_string(QR_READER)?, include_str!("scan.js"));
     assert_eq!(browser.run(&scan)?, link);
-    browser.tap("#inviting .cancel")?;
+    browser.click("#inviting .cancel")?;
     Ok(link.as_str().ok_or("a link")?.to_owned())
 }
 
@@ -80,19 +80,19 @@ fn phone(teacher: &Person, student: &Person) -> Result<(), Failed> {
     student.front()?.sees(".poll.open", "number 8")?;
     browser.sees_whole(".vote button")?;
     browser.check_accessibility()?;
-    browser.tap(".vote :last-child")?;
+    browser.click(".vote :last-child")?;
     browser.sees(".poll", "You have voted.")?;
     browser.sees(".vote [aria-pressed]", "number 8")?;
     teacher.front()?.close_poll()?;
-    browser.tap("#who-knows summary")?;
+    browser.click("#who-knows summary")?;
     browser.sees("#secrecy", "operator can find out how you voted")?;
     browser.check_accessibility()?;
     student.front()?.sees("#past li", "number 8 1")?;
-    browser.tap("#dismiss")?;
+    browser.click("#dismiss")?;
     browser.sees_no("#past")?;
-    browser.tap("#people-tab")?;
+    browser.click("#people-tab")?;
     browser.check_accessibility()?;
-    browser.tap(".tabs :first-child")
+    browser.click(".tabs :first-child")
 }
 
 /// The teacher's tab counts as hidden, and its notifications are recorded. Fails if a mention or a
@@ -111,15 +111,15 @@ fn attention(teacher: &Person, student: &Person) -> Result<(), Failed> {
     )?;
     student.front()?.say("请@ms lee看一下")?;
     teacher.front()?.wait_for("document.title.startsWith('(1) Mention · ')")?;
-    browser.tap("#notify")?;
+    browser.click("#notify")?;
     browser.sees("#notices .success", "You will get notifications")?;
     browser.sees_no("#notices button")?;
     student.front()?.say("=not for you")?;
     browser.say("@Ms Lee again")?;
     teacher.front()?.wait_for("document.title.startsWith('(3) Mention · ')")?;
-    student.front()?.tap("#polls-tab")?;
+    student.front()?.click("#polls-tab")?;
     browser.ask("A break?", "")?;
-    browser.tap(".tabs :first-child")?;
+    browser.click(".tabs :first-child")?;
     teacher.front()?.wait_for("document.title.startsWith('(3) Mention · New poll · ')")?;
     assert_eq!(browser.run("return shown")?, json!(["@Ms Lee again", "A break?"]));
     browser.run("delete document.hidden; document.dispatchEvent(new Event('visibilitychange'))")?;
@@ -145,9 +145,9 @@ fn export(browser: &Browser) -> Result<(), Failed> {
     let folder = tempfile::tempdir()?;
     let saving = json!({ "behavior": "allow", "downloadPath": folder.path() });
     browser.command("Browser.setDownloadBehavior", &saving)?;
-    browser.tap("#export")?;
+    browser.click("#export")?;
     browser.sees("#exporting", "inside a message")?;
-    browser.tap("#export-log")?;
+    browser.click("#export-log")?;
     browser.sees("#exported", "Exported 7 rows to ")?;
     browser.sees("#exported", "-log.csv.")?;
     browser.check_accessibility()?;

@@ -29,7 +29,7 @@ pub(super) async fn features() -> Result<(), Failed> {
     let ann = Person::open(&browser, &address("ann"))?;
     browser.join("ann")?;
     browser.ask("Is it clear?", "")?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "1 vote")?;
     let chris = Person::open(&browser, &address("chris"))?;
     browser.submit("#name", " A nn")?;
@@ -38,7 +38,7 @@ pub(super) async fn features() -> Result<(), Failed> {
     // A latecomer votes, and does not see the vote of another.
     browser.sees(".poll.open", "1 vote")?;
     browser.sees_no(".vote [aria-pressed]")?;
-    browser.tap(".vote :last-child")?;
+    browser.click(".vote :last-child")?;
     browser.sees(".poll", "2 votes")?;
 
     messages(&ann, &chris)?;
@@ -68,7 +68,7 @@ fn messages(ann: &Person, chris: &Person) -> Result<(), Failed> {
     browser.press_shifted(ENTER)?;
     browser.press("x")?;
     browser.reload()?;
-    browser.tap("#form .box button")?;
+    browser.click("#form .box button")?;
     let slot = browser.slot_of("@Ann see https://example.org/a?b=1.\nx")?;
     browser.sees_no(".mentions")?;
     browser.press(&format!("```{ENTER}a{ENTER}b{ENTER}```{ENTER}"))?;
@@ -100,7 +100,7 @@ fn unread(cluster: &TestCluster, browser: &Browser, address: &str) -> Result<(),
     browser.go(address)?;
     browser.sees("li:has(.unread) .text", "missed 0")?;
     browser.wait_for(&is_in_sight(".unread"))?;
-    browser.tap("#newest")?;
+    browser.click("#newest")?;
     browser.slot_of("missed 299")?;
     browser.wait_for(&is_in_sight("#lines li:last-child .text"))
 }
@@ -115,7 +115,7 @@ fn is_in_sight(selector: &str) -> String {
 /// Fails if a search or a link ends at the lines that the page has, if the way from there to the
 /// newest line has a gap, or if a link beyond the end stops new lines.
 fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
-    browser.tap("#search")?;
+    browser.click("#search")?;
     browser.submit("#query", "\"LINE 1\"")?;
     let all = "Found 111 messages in the entire history.";
     let is_over = format!("searched.textContent === '{all}'");
@@ -124,9 +124,9 @@ fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
         if browser.run(&format!("return {is_over}"))? == json!(true) {
             break;
         }
-        browser.tap("#further")?;
+        browser.click("#further")?;
     }
-    browser.tap("#found li:last-child a")?;
+    browser.click("#found li:last-child a")?;
     browser.wait_for("document.querySelector('.linked .text')?.textContent === 'line 1'")?;
     browser.reload()?;
     browser.wait_for(&is_in_sight(".linked .text"))?;
@@ -134,7 +134,7 @@ fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
     assert_eq!(browser.lines()?.as_array().map(Vec::len), Some(LINES + 304));
     browser.go(&format!("{address}#99999999"))?;
     browser.sees("#notices", "Message 99999999 was not found.")?;
-    browser.tap("#notices button")?;
+    browser.click("#notices button")?;
     browser.say("still here").map(drop)
 }
 
@@ -143,14 +143,14 @@ fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
 fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
     let browser = chris.front()?;
     browser.say("something rude")?;
-    browser.tap("#search")?;
+    browser.click("#search")?;
     browser.submit("#query", "rude")?;
     browser.sees("#found", "something rude")?;
-    browser.tap("#searching .cancel")?;
+    browser.click("#searching .cancel")?;
     browser.ask("Shall we go home?", "")?;
 
-    ann.front()?.tap("#me")?;
-    browser.tap("#moderating summary")?;
+    ann.front()?.click("#me")?;
+    browser.click("#moderating summary")?;
     browser.submit("#moderator", "a guess")?;
     browser.sees("#moderator-error", "secret")?;
     browser.submit("#moderator", "chalk-and-talk")?;
@@ -162,29 +162,29 @@ fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
     browser.run("log.focus()")?;
     browser.press(&format!("{UP}{TAB}{TAB}{ENTER}"))?;
     browser.sees("#hiding", "something rude")?;
-    browser.tap("#hide")?;
+    browser.click("#hide")?;
     browser.forgets("something rude")?;
     browser.sees(".poll + .poll", "Shall we go home?")?;
     for result in ["Is it clear?Yes 1No 1", "Shall we go home?Yes 0No 0"] {
         browser.close_poll()?;
         browser.sees("#past", result)?;
     }
-    browser.tap("#all-results")?;
+    browser.click("#all-results")?;
     browser.sees("#results", "Is it clear?Yes 1No 1")?;
     check_layout(browser)?;
-    browser.tap("#reviewing .cancel")?;
+    browser.click("#reviewing .cancel")?;
 
     let manage = |action: &str| {
-        ann.front()?.tap("#manage")?;
+        ann.front()?.click("#manage")?;
         browser.fill("#name-filter", "langdell")?;
         browser.sees("#name-count", "0 of 1 name")?;
-        browser.tap("#all-names")?;
+        browser.click("#all-names")?;
         if action == "Free" {
-            browser.tap("#unblock")?;
+            browser.click("#unblock")?;
         }
         browser.confirm(&format!("#{}", action.to_lowercase()))?;
         browser.sees("#manage-status", if action == "Free" { "Freed" } else { "Blocked" })?;
-        browser.tap("#managing .cancel")
+        browser.click("#managing .cancel")
     };
     manage("Block")?;
     chris.front()?.sees("#name-error", "blocked")?;
@@ -196,7 +196,7 @@ fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
 
 /// Fails if the sign-in key does not bring the name, or brings the rights of a moderator.
 fn second_device(browser: &Browser, address: &str) -> Result<(), Failed> {
-    browser.tap("#me")?;
+    browser.click("#me")?;
     let key = browser.run("return document.getElementById('sign-in-key').value")?;
     let size = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;

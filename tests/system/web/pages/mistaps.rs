@@ -15,7 +15,7 @@ fn double_tap(browser: &Browser, first: &str, second: &str) -> Result<(), Failed
         "const record = event => { window.tappedAt = performance.timeOrigin + event.timeStamp; };
          addEventListener('click', record, true)",
     )?;
-    browser.tap(first)?;
+    browser.click(first)?;
     let timestamp = browser.run("return (tappedAt + 250) / 1000")?;
     let point = browser.point_of(second, 0.5)?;
     for kind in ["mousePressed", "mouseReleased"] {
@@ -67,7 +67,7 @@ pub(super) async fn next_poll() -> Result<(), Failed> {
     let yes = ".front .vote :first-child";
     double_tap(browser, yes, yes)?;
     browser.sees(".front.open", "A break?")?;
-    browser.tap(".front .vote :last-child")?;
+    browser.click(".front .vote :last-child")?;
     browser.sees(".front", "You have voted.1 vote")?;
     browser.sees(".front [aria-pressed]", "No")
 }
@@ -80,7 +80,7 @@ pub(super) async fn confirmation() -> Result<(), Failed> {
     let hide = format!("[id='{}'] .hide", browser.say("keep this")?);
     let still_asks = |input: &str| {
         assert_eq!(browser.run("return hiding.open")?, json!(true), "{input}");
-        browser.tap("#hiding .cancel")
+        browser.click("#hiding .cancel")
     };
     double_tap(browser, &hide, "#hide")?;
     still_asks("a double tap")?;

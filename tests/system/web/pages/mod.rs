@@ -253,7 +253,7 @@ async fn tabs() -> Result<(), Failed> {
     let bob = browser.new_tab()?;
     browser.turn_to(&bob)?;
     browser.go(&address)?;
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.join("bob")?;
     browser.press(&format!("hi, ann{ENTER}"))?;
     browser.wait_for(&shows("hi, ann"))?;
@@ -391,7 +391,7 @@ fn released_polls(browser: &Browser, port: u16) -> Result<(), Failed> {
     second.front()?.go("about:blank")?;
     browser.turn_to(&first)?;
     browser.wait_for("!notices.textContent.includes('another window')")?;
-    browser.tap(".vote :last-child")?;
+    browser.click(".vote :last-child")?;
     browser.sees("#past", "Who is here?Yes 0No 1")
 }
 

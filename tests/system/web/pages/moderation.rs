@@ -37,7 +37,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     let ann = open("ann")?;
     browser.join("ann")?;
     browser.say("Which room?")?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "1 vote")?;
     browser.sees("#lines li:first-child .badge", "Moderator")?;
     browser.sees_no("#lines li:last-child .badge")?;
@@ -58,12 +58,12 @@ pub(super) async fn flood() -> Result<(), Failed> {
     // The moderator's six actions. The class has come first, so its two names end the list.
     teacher.front()?.sees("#open", "rude poll")?;
     browser.sees_whole("#manage, #ask")?;
-    browser.tap("#manage")?;
-    browser.tap("#close-room")?;
+    browser.click("#manage")?;
+    browser.click("#close-room")?;
     browser.sees("#manage-status", "Closed the room to new users.")?;
     browser.sees("#name-count", "0 of 302 names")?;
-    browser.tap("#name-rows li:nth-last-child(3) button")?;
-    browser.tap("#hide-all")?;
+    browser.click("#name-rows li:nth-last-child(3) button")?;
+    browser.click("#hide-all")?;
     check_layout(&browser)?;
     browser.confirm("#free")?;
     browser.sees("#name-count", "0 of 2 names")?;
@@ -81,7 +81,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     let printed = cluster.command("chat").run()?.out;
     assert_eq!(printed.lines().count(), class.len());
     assert!(printed.contains(" [moderator] Ms Rivera: The exam is on Monday.\n"), "{printed}");
-    teacher.front()?.tap("#close-room")?;
+    teacher.front()?.click("#close-room")?;
     browser.sees("#manage-status", "Opened the room to new users.")?;
     ben.front()?.join("ben")?;
 
@@ -113,9 +113,9 @@ async fn visit(gateway: &Web, number: usize) -> Result<(), Failed> {
 /// Fails if the class's vote is lost, or if a notice, a switch or a hidden poll misses a page.
 fn settings(teacher: &Person, ben: &Person) -> Result<(), Failed> {
     let browser = teacher.front()?;
-    browser.tap("#restrict-polls")?;
+    browser.click("#restrict-polls")?;
     browser.submit("#notice", "Room 12")?;
-    browser.tap("#managing .cancel")?;
+    browser.click("#managing .cancel")?;
     // The notice moves other parts of the page, and a click at that moment would miss.
     browser.sees("#pinned", "Room 12")?;
     browser.close_poll()?;
@@ -131,12 +131,12 @@ fn settings(teacher: &Person, ben: &Person) -> Result<(), Failed> {
 fn one_author(teacher: &Person, ben: &Person) -> Result<(), Failed> {
     let browser = ben.front()?;
     browser.say("rude once")?;
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.join("benny")?;
     let slot = browser.say("rude twice")?;
-    teacher.front()?.tap(&format!("[id='{slot}'] .hide"))?;
+    teacher.front()?.click(&format!("[id='{slot}'] .hide"))?;
     for control in ["#hide-author", "#block-author", "#hide"] {
-        browser.tap(control)?;
+        browser.click(control)?;
     }
     browser.forgets("rude")?;
     ben.front()?.sees("#name-error", "blocked")?;
@@ -154,21 +154,21 @@ pub(super) async fn kept_block() -> Result<(), Failed> {
     let (mut spammer, _other) = (room.visitor("spammer").await?, room.visitor("troll").await?);
     spammer.say("spammer", "rude").await?;
     browser.slot_of("rude")?;
-    browser.tap("#manage")?;
+    browser.click("#manage")?;
     browser.sees("#name-count", "0 of 3 names")?;
     let block = json!({ "block_names": { "names": ["spammer"], "hide": false } });
     room.assistant().await?.act(block).await?;
     browser.sees("#name-rows", "blocked")?;
 
-    browser.tap("#name-rows li:nth-child(2) button")?;
-    browser.tap("#hide-all")?;
+    browser.click("#name-rows li:nth-child(2) button")?;
+    browser.click("#hide-all")?;
     browser.confirm("#free")?;
     browser.sees("#name-count", "0 of 2 names")?;
     browser.sees("#name-rows", "spammerblocked")?;
     browser.forgets("rude")?;
 
-    browser.tap("#all-names")?;
-    browser.tap("#unblock")?;
+    browser.click("#all-names")?;
+    browser.click("#unblock")?;
     check_layout(browser)?;
     browser.confirm("#free")?;
     browser.sees("#name-count", "0 of 1 name")
@@ -178,9 +178,9 @@ pub(super) async fn kept_block() -> Result<(), Failed> {
 pub(super) async fn queued() -> Result<(), Failed> {
     let mut room = Room::moderated().await?;
     let browser = &room.browser;
-    browser.tap("#manage")?;
+    browser.click("#manage")?;
     room.cluster.kill(NodeId(0));
-    browser.tap("#close-room")?;
+    browser.click("#close-room")?;
     browser.submit("#notice", "Room 12")?;
     let queue = "not done yet: close the room to new users; pin the notice.";
     browser.sees("#managing .queue", queue)?;
@@ -192,7 +192,7 @@ pub(super) async fn queued() -> Result<(), Failed> {
     room.cluster.start(NodeId(0))?;
     browser.sees("#pinned", "Room 12")?;
     browser.sees_no(".queue")?;
-    browser.tap("#manage")?;
+    browser.click("#manage")?;
     browser.sees("#close-room:checked:not(:indeterminate)", "")
 }
 
@@ -219,9 +219,9 @@ pub(super) async fn long_list() -> Result<(), Failed> {
     for number in 0..120 {
         room.visitor(&format!("{}{number}", "🙂".repeat(28))).await?;
     }
-    browser.tap("#manage")?;
+    browser.click("#manage")?;
     browser.sees("#name-count", "0 of 121 names")?;
-    browser.tap("#all-names")?;
+    browser.click("#all-names")?;
     browser.fill("#notice", "Room 12")?;
     browser.disconnect()?;
     let _late = room.visitor("late").await?;

@@ -23,18 +23,18 @@ pub(super) async fn late_refusal() -> Result<(), Failed> {
     room.join("b", "ann")?;
     let browser = &room.browser;
     room.cluster.kill(NodeId(0));
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.submit("#name", "Ms Lee")?;
-    browser.tap("#name-cancel")?;
+    browser.click("#name-cancel")?;
     browser.sees("#notices", "is queued")?;
     browser.fill("#text", "up to")?;
     room.cluster.start(NodeId(0))?;
     keeps_typing(browser, "was rejected", "up to the end")?;
     browser.press(&ENTER.to_string())?;
     browser.slot_of("up to the end")?;
-    browser.tap("#notices button")?;
+    browser.click("#notices button")?;
     browser.sees("#name-error", "is already taken")?;
-    browser.tap("#name-cancel")?;
+    browser.click("#name-cancel")?;
 
     browser.fill("#text", "once more to")?;
     assert_eq!(room.assistant().await?.act(json!({ "free": "ann" })).await?, Value::Null);
@@ -56,9 +56,9 @@ pub(super) async fn limits() -> Result<(), Failed> {
     browser.join(&longest)?;
     browser.sees("#names", &longest)?;
 
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.join("ann")?;
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.submit("#name", "Ann")?;
     browser.sees("#name-error", "The case and spacing of a name cannot be changed")?;
     browser.sees("#me", "You are ann")

@@ -49,7 +49,7 @@ pub(super) async fn offline() -> Result<(), Failed> {
 
     drop(first);
     browser.sees("#since", "No connection since")?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "Your vote is queued")?;
     browser.ask("Second?", "")?;
     browser.sees("#asked", "Second?")?;
@@ -78,7 +78,7 @@ pub(super) async fn offline() -> Result<(), Failed> {
     drop((first, second));
     browser.sees("#since", "No connection since")?;
     browser.submit("#text", "which room?")?;
-    browser.tap(".poll.open .vote button")?;
+    browser.click(".poll.open .vote button")?;
     let cluster = running_all(1).await?;
     cluster.command("chat --name=bob").run_with("the exam is on Friday\n".repeat(60))?.success()?;
     browser.run(SEND_AHEAD_OF_THE_CLAIM)?;
@@ -128,7 +128,7 @@ pub(super) async fn many_searches() -> Result<(), Failed> {
     let browser = &room.browser;
     browser.slot_of("line 449")?;
     room.cluster.kill(NodeId(0));
-    browser.tap("#search")?;
+    browser.click("#search")?;
     // This is more than the gateway queues.
     for number in 0..15 {
         browser.submit("#query", &format!("guess {number}"))?;
@@ -149,15 +149,15 @@ pub(super) async fn old_lines() -> Result<(), Failed> {
     room.join("a", "ann")?;
     let browser = &room.browser;
     browser.slot_of("line 699")?;
-    browser.tap("#search")?;
+    browser.click("#search")?;
     browser.submit("#query", "needle")?;
-    browser.tap("#found a")?;
+    browser.click("#found a")?;
     browser.sees(".linked", "needle")?;
 
     room.cluster.kill(NodeId(0));
     browser.submit("#text", "hello")?;
     browser.slot_of("line 699")?;
-    browser.tap("#older")?;
+    browser.click("#older")?;
     browser.sees("#older", "Waiting for earlier messages")?;
     room.cluster.start(NodeId(0))?;
     browser.slot_of("line 400")?;

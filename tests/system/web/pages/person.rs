@@ -31,28 +31,6 @@ impl<'b> Person<'b> {
 }
 
 impl Browser {
-    /// Clicks a control of the room. A control that has just appeared or moved discards the click,
-    /// so the click is repeated until the page takes it.
-    pub(super) fn tap(&self, selector: &str) -> Result<(), Failed> {
-        for _ in 0..200 {
-            // A discarded click reaches the window, but no element.
-            self.run(
-                "window.isDiscarded = false;
-                 const record = (target, value) => target.addEventListener(
-                     'click', () => { window.isDiscarded = value; }, { capture: true, once: true });
-                 record(window, true);
-                 record(document.documentElement, false)",
-            )?;
-            self.click(selector)?;
-            // The script can fail if the click has loaded a new page.
-            if !matches!(self.run("return window.isDiscarded"), Ok(Value::Bool(true))) {
-                return Ok(());
-            }
-            sleep(Duration::from_millis(50));
-        }
-        Err(format!("discarded: {selector}").into())
-    }
-
     /// Waits until a visible element of this selector contains the text.
     pub(crate) fn sees(&self, selector: &str, text: &str) -> Result<(), Failed> {
         let (selector, text) = (json!(selector), json!(text));
@@ -111,16 +89,16 @@ impl Browser {
     /// Signs out, and waits until the page asks the next person for a name.
     pub(super) fn sign_out(&self) -> Result<(), Failed> {
         self.run("window.isOld = true; naming.open || me.click()")?;
-        self.tap("#leaving summary")?;
-        self.tap("#sign-out")?;
+        self.click("#leaving summary")?;
+        self.click("#sign-out")?;
         self.wait_for("!window.isOld")?;
         self.sees("#naming-title", "What is your name?")
     }
 
     /// Signs in as a moderator.
     pub(super) fn moderate(&self, secret: &str) -> Result<(), Failed> {
-        self.tap("#me")?;
-        self.tap("#moderating summary")?;
+        self.click("#me")?;
+        self.click("#moderating summary")?;
         self.submit("#moderator", secret)?;
         self.sees("#me", "(moderator)")
     }
@@ -144,7 +122,7 @@ impl Browser {
 
     /// Opens a poll with these choices, one a line.
     pub(super) fn ask(&self, question: &str, choices: &str) -> Result<(), Failed> {
-        self.tap("#ask")?;
+        self.click("#ask")?;
         if !choices.is_empty() {
             self.fill("#choices", choices)?;
         }
@@ -153,9 +131,9 @@ impl Browser {
 
     /// Clicks a button that asks once, and confirms slowly enough not to double-click.
     pub(super) fn confirm(&self, button: &str) -> Result<(), Failed> {
-        self.tap(button)?;
+        self.click(button)?;
         sleep(Duration::from_millis(600));
-        self.tap(button)
+        self.click(button)
     }
 
     /// Returns the point at this share of an element's width, and at half of its height.
@@ -210,8 +188,8 @@ impl Browser {
     }
 
     pub(super) fn hide(&self, slot: u64) -> Result<(), Failed> {
-        self.tap(&format!("[id='{slot}'] .hide"))?;
-        self.tap("#hide")
+        self.click(&format!("[id='{slot}'] .hide"))?;
+        self.click("#hide")
     }
 
     /// Loads the page again.

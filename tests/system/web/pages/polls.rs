@@ -20,8 +20,8 @@ pub(super) async fn hidden_offline() -> Result<(), Failed> {
         browser.close_poll()?;
         browser.sees("#past", question)?;
     }
-    browser.tap("#all-results")?;
-    browser.tap("#results .project")?;
+    browser.click("#all-results")?;
+    browser.click("#results .project")?;
     browser.sees("#projected-question", "A rude poll")?;
     browser.disconnect()?;
     room.assistant().await?.act(json!({ "hide_poll": 2 })).await?;
@@ -41,16 +41,16 @@ pub(super) async fn double_click() -> Result<(), Failed> {
     for button in [".poll .close", ".poll .hide-poll"] {
         only_asks(browser, button)?;
     }
-    browser.tap("#manage")?;
+    browser.click("#manage")?;
     browser.sees("#name-count", "0 of 2 names")?;
-    browser.tap("#all-names")?;
+    browser.click("#all-names")?;
     for button in ["#free", "#block"] {
         only_asks(browser, button)?;
     }
-    browser.tap("#managing .cancel")?;
-    browser.tap(".poll .project")?;
+    browser.click("#managing .cancel")?;
+    browser.click(".poll .project")?;
     only_asks(browser, "#projecting .close")?;
-    browser.tap("#projecting .close")?;
+    browser.click("#projecting .close")?;
     browser.sees_no("#projected-rule")
 }
 
@@ -95,8 +95,8 @@ pub(super) async fn results_in_outage() -> Result<(), Failed> {
     browser.close_poll()?;
     browser.sees("#past", "Lunch?")?;
     room.cluster.kill(NodeId(0));
-    browser.tap("#export")?;
-    browser.tap("#export-results")?;
+    browser.click("#export")?;
+    browser.click("#export-results")?;
     browser.run("document.getElementById('all-results').click()")?;
     // The outage must outlast the gateway's timeout for one query.
     sleep(Duration::from_secs(7));
@@ -127,7 +127,7 @@ pub(super) async fn old_poll() -> Result<(), Failed> {
         }
     }
     browser.sees_no(".poll + .poll")?;
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.join("annie")?;
     browser.close_poll()?;
     browser.sees("#past", "The first poll")?;

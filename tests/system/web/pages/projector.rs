@@ -32,10 +32,10 @@ pub(super) async fn poll() -> Result<(), Failed> {
         .map(|number| format!("\nThe choice with the number {number}, which takes two lines"));
     let choices = format!("O(n)\no(n){}", others.collect::<String>());
     browser.ask(&"How long does it take? ".repeat(6), &choices)?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "1 vote")?;
     browser.ask("A break?", "")?;
-    browser.tap(".poll .project")?;
+    browser.click(".poll .project")?;
     browser.wait_for("!document.querySelector('#projecting .stale')")?;
     let scan = format!("{}\n{}", fs::read_to_string(QR_READER)?, include_str!("scan.js"));
     assert_eq!(browser.run(&scan)?, link("a"));
@@ -54,9 +54,9 @@ pub(super) async fn poll() -> Result<(), Failed> {
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;
     browser.go(&link("b"))?;
     browser.join("Kim")?;
-    browser.tap(".vote :nth-child(2)")?;
+    browser.click(".vote :nth-child(2)")?;
     sees_one_card(&browser, "A break?")?;
-    browser.tap(".poll.open .vote :first-child")?;
+    browser.click(".poll.open .vote :first-child")?;
     browser.sees(".poll", "You have voted.")?;
     sees_one_card(&browser, "A break?")?;
 

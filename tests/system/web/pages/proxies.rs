@@ -60,11 +60,11 @@ pub(super) async fn class() -> Result<(), Failed> {
     browser.sees(".poll.open", "How many")?;
 
     let dead = kill_leader(&mut cluster).await?;
-    browser.tap(".vote :nth-child(2)")?;
+    browser.click(".vote :nth-child(2)")?;
     browser.submit("#text", "the leader is gone")?;
     drop(first);
     bob.front()?.hide(secret)?;
-    browser.tap(".vote :nth-child(3)")?;
+    browser.click(".vote :nth-child(3)")?;
     browser.say("and so is our gateway")?;
     browser.sees(".poll", "2 votes")?;
     browser.sees_no(".poll .close")?;
@@ -136,7 +136,7 @@ pub(super) async fn mistakes() -> Result<(), Failed> {
     }
     let slot = browser.say("through the login")?;
     assert_eq!(log(&cluster)?.pop(), Some((slot, "kim".into(), "through the login".into())));
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.sees("#name-rule", "comes from your login")?;
     browser.sees_no("#name-submit")
 }

@@ -22,8 +22,8 @@ pub(super) async fn replaced() -> Result<(), Failed> {
     let _ann = Person::open(&browser, &format!("http://127.0.0.1:{}/", ports.port(0)))?;
     browser.submit("#code", "blue heron")?;
     browser.join("ann")?;
-    browser.tap("#me")?;
-    browser.tap("#moderating summary")?;
+    browser.click("#me")?;
+    browser.click("#moderating summary")?;
     browser.submit("#moderator", "chalk-and-talk")?;
     browser.sees("#me", "(moderator)")?;
 
@@ -40,7 +40,7 @@ pub(super) async fn replaced() -> Result<(), Failed> {
     browser.sees("#code-error", "join code for this room has changed")?;
     browser.submit("#code", "grey heron")?;
     browser.sees_no("#entering")?;
-    browser.tap("#form .box button")?;
+    browser.click("#form .box button")?;
     browser.slot_of("a draft")?;
     browser.sees("#me", "You are ann")
 }

@@ -47,8 +47,8 @@ pub(super) async fn canceled() -> Result<(), Failed> {
         browser.submit("#name", &format!("name=ann&secret={secret}"))?;
         browser.sees("#name-error", "Waiting for the server")?;
         if closes_dialog {
-            browser.tap("#name-cancel")?;
-            browser.tap("#me")?;
+            browser.click("#name-cancel")?;
+            browser.click("#me")?;
         }
         browser.submit("#name", "ben")?;
         room.cluster.start(NodeId(0))?;
@@ -63,8 +63,8 @@ pub(super) async fn canceled() -> Result<(), Failed> {
 pub(super) async fn kept_private() -> Result<(), Failed> {
     let room = Room::moderated().await?;
     let browser = &room.browser;
-    browser.tap("#me")?;
-    browser.tap("#device summary")?;
+    browser.click("#me")?;
+    browser.click("#device summary")?;
     browser.double_click("#sign-in-key", 0.7)?;
     let key = browser.run(
         "const { value, selectionStart, selectionEnd } = document.getElementById('sign-in-key');
@@ -72,15 +72,15 @@ pub(super) async fn kept_private() -> Result<(), Failed> {
     )?;
     let secret = key.as_str().and_then(|key| key.strip_prefix("name=Ms+Lee&secret="));
     let secret = secret.filter(|it| it.len() == 32).ok_or(format!("selected: {key}"))?;
-    browser.tap("#name-cancel")?;
+    browser.click("#name-cancel")?;
 
     let refusal = "contains your sign-in key";
     browser.submit("#text", &format!("Is {secret} my key?"))?;
     browser.sees("#notices", refusal)?;
     browser.ask("Which one?", &format!("this\n{secret}"))?;
     browser.sees("#ask-error", refusal)?;
-    browser.tap("#asking .cancel")?;
-    browser.tap("#manage")?;
+    browser.click("#asking .cancel")?;
+    browser.click("#manage")?;
     browser.submit("#notice", secret)?;
     browser.sees("#manage-status", refusal)?;
 
@@ -113,7 +113,7 @@ pub(super) async fn mistyped() -> Result<(), Failed> {
     browser.sees_no("#naming")?;
     browser.reload()?;
     browser.say("from my phone")?;
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.submit("#name", &format!("name=eve&secret={}", "e".repeat(32)))?;
     browser.sees("#name-error", "still signed in")
 }

@@ -22,7 +22,7 @@ pub(super) async fn shared_computer() -> Result<(), Failed> {
     let lab = open("lab")?;
     browser.join("ann")?;
     browser.say("Which room?")?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "1 vote")?;
 
     privacy(&browser)?;
@@ -32,14 +32,14 @@ pub(super) async fn shared_computer() -> Result<(), Failed> {
 
 fn free(teacher: &Person, name: &str) -> Result<(), Failed> {
     let browser = teacher.front()?;
-    browser.tap("#manage")?;
+    browser.click("#manage")?;
     browser.fill("#name-filter", name)?;
     browser.sees("#name-count", "0 of 1 name")?;
-    browser.tap("#all-names")?;
+    browser.click("#all-names")?;
     browser.run("unblock.checkVisibility() && unblock.click()")?;
     browser.confirm("#free")?;
     browser.sees("#manage-status", "Freed")?;
-    browser.tap("#managing .cancel")
+    browser.click("#managing .cancel")
 }
 
 /// Fails if the next person gets the secret, the name, the draft or the choice of the last one.
@@ -65,7 +65,7 @@ fn one_vote(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     browser.sees(".poll", "has already voted in this poll as “ann”")?;
     browser.sees_no(".vote button")?;
     free(teacher, "ann")?;
-    lab.front()?.tap(".vote :last-child")?;
+    lab.front()?.click(".vote :last-child")?;
     browser.sees(".poll", "2 votes")?;
     browser.sign_out()?;
     browser.join("dan")?;
@@ -73,7 +73,7 @@ fn one_vote(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     teacher.front()?.close_poll()?;
     browser.ask("A break?", "")?;
     lab.front()?.sees(".poll.open", "A break?")?;
-    browser.tap(".poll.open .vote :first-child")?;
+    browser.click(".poll.open .vote :first-child")?;
     browser.sees(".poll", "1 vote")
 }
 
@@ -85,9 +85,9 @@ fn block(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     browser.sign_out()?;
     browser.join("sam")?;
     let slot = browser.say("rude")?;
-    teacher.front()?.tap(&format!("[id='{slot}'] .hide"))?;
+    teacher.front()?.click(&format!("[id='{slot}'] .hide"))?;
     for control in ["#hide-author", "#block-author", "#hide"] {
-        browser.tap(control)?;
+        browser.click(control)?;
     }
     lab.front()?.sees("#name-error", "blocked")?;
     browser.sign_out()?;

@@ -110,13 +110,13 @@ pub(super) async fn renamed() -> Result<(), Failed> {
     let room = Room::start("").await?;
     let browser = &room.browser;
     browser.go(&room.address("a"))?;
-    browser.tap("#name-cancel")?;
+    browser.click("#name-cancel")?;
     browser.submit("#text", "hello")?;
     browser.join("ann")?;
     browser.slot_of("hello")?;
 
     browser.fill("#text", "a private draft")?;
-    browser.tap("#me")?;
+    browser.click("#me")?;
     browser.press(&ENTER.to_string())?;
     browser.sees_no("#naming")?;
     assert_eq!(browser.run("return text.value")?, json!("a private draft"));

@@ -18,7 +18,7 @@ pub(super) async fn deleted() -> Result<(), Failed> {
     let slot = browser.say("rude")?;
     let second = Person::open(browser, &room.address("b"))?;
     browser.sees(".poll.open", "Lunch?")?;
-    first.front()?.tap(".vote :first-child")?;
+    first.front()?.click(".vote :first-child")?;
     for tab in [&first, &second] {
         tab.front()?.sees(".poll", "You have voted.1 vote")?;
         browser.sees(".vote [aria-pressed]", "Yes")?;
@@ -29,7 +29,7 @@ pub(super) async fn deleted() -> Result<(), Failed> {
         tab.front()?.sees(".poll.open", "0 votes")?;
         browser.sees_no(".vote [aria-pressed]")?;
     }
-    first.front()?.tap(".vote :last-child")?;
+    first.front()?.click(".vote :last-child")?;
     browser.sees(".poll", "You have voted.1 vote")
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn reload_in_outage() -> Result<(), Failed> {
     room.join("a", "ann")?;
     let browser = &room.browser;
     browser.ask("Lunch?", "")?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "You have voted.1 vote")?;
     browser.ask("A break?", "")?;
     browser.sees(".poll.open", "A break?")?;
@@ -50,7 +50,7 @@ pub(super) async fn reload_in_outage() -> Result<(), Failed> {
     browser.sees(".poll.open", "A break?")?;
     browser.sees(".poll:first-child", "You have voted.")?;
     browser.forgets("Enter your name before voting")?;
-    browser.tap(".poll.open .vote :last-child")?;
+    browser.click(".poll.open .vote :last-child")?;
     browser.sees(".poll:last-child", "Your vote is queued")?;
     room.cluster.start(NodeId(0))?;
     browser.sees(".poll:last-child", "You have voted.1 vote")?;
@@ -67,11 +67,11 @@ pub(super) async fn too_late() -> Result<(), Failed> {
     browser.ask("Lunch?", "")?;
     browser.sees(".poll.open", "Lunch?")?;
     browser.disconnect()?;
-    browser.tap(".vote :first-child")?;
+    browser.click(".vote :first-child")?;
     browser.sees(".poll", "It counts only if it is sent before the poll ends.")?;
-    browser.tap(".poll .project")?;
+    browser.click(".poll .project")?;
     browser.sees("#projected-outage", "count only if the poll is still open")?;
-    browser.tap("#projecting .cancel")?;
+    browser.click("#projecting .cancel")?;
     assert_eq!(room.assistant().await?.act(json!({ "close": 1 })).await?, Value::Null);
     browser.reconnect()?;
     browser.sees("#notices", "Your vote was rejected.")?;
@@ -99,6 +99,6 @@ pub(super) async fn results_behind_open_polls() -> Result<(), Failed> {
     browser.go(&format!("http://127.0.0.1:{}/", ports.port(0)))?;
     browser.join("ben")?;
     browser.sees("#past", "Lunch?")?;
-    browser.tap("#all-results")?;
+    browser.click("#all-results")?;
     browser.sees("#results", "Lunch?")
 }
