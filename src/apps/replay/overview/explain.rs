@@ -52,7 +52,8 @@ impl Overview {
             // A damaged trace may leave a gap of billions.
             let first = next.0.max(proposed.0.saturating_sub(SLOTS_MAX));
             for slot in (first..=proposed.0).map(Slot) {
-                let row = SlotRow { violations: self.note_violations(slot), ..self.slot_row(slot) };
+                let row =
+                    SlotRow { violations: self.record_violations(slot), ..self.slot_row(slot) };
                 if let Some(value) = &row.value {
                     self.messages.on_decision(value);
                 }

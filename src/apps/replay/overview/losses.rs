@@ -72,7 +72,7 @@ impl Overview {
     }
 
     /// Notes a slot's lost messages and conflicts for the outcome, and returns them for its row.
-    pub(super) fn note_violations(&mut self, slot: Slot) -> Vec<Violation> {
+    pub(super) fn record_violations(&mut self, slot: Slot) -> Vec<Violation> {
         let Some(history) = self.slots.get(&slot) else { return Vec::new() };
         let decisions = history.decisions();
         let mut violations = Vec::new();

@@ -55,7 +55,7 @@ impl Ending {
         }
         for (NodeId(node), error) in &self.refusals {
             faults.push(format!(
-                "Node {node} refused to restart, because its disk had lost fsynced data. {}",
+                "Node {node} failed to restart, because its disk had lost fsynced data. {}",
                 narration::error(error)
             ));
         }

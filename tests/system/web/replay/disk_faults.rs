@@ -132,7 +132,7 @@ fn refusal() -> Result<(), Failed> {
     let replay = Replay::of(&format!("{TRACKED}{rest}"))?;
     let error = "this store is missing Paxos promises or votes";
     let loss = "The disk of node 2 ignored fsync, and lost slot 1";
-    replay.check("#outcome", &["(2 of 3)", "Node 2 refused to restart", error, loss])?;
+    replay.check("#outcome", &["(2 of 3)", "Node 2 failed to restart", error, loss])?;
     replay.check("#steps .death", &[error])?;
     assert!(!replay.text("main")?.contains("message was lost"));
     assert_eq!(replay.text("#grid .disputed")?, "");
