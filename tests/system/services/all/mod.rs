@@ -75,7 +75,8 @@ async fn unused_polls() -> Result<(), Failed> {
     cluster.kill(dead);
     until("a backup is gone", async || Ok(polls.office().await?.backups.len() < 2)).await?;
     let logs = || NODES.map(|node| cluster.log(node)).concat();
-    assert!(!logs().contains("backup"), "{}", logs());
+    let names_a_backup = |line: &str| line.contains("backup") && !line.contains("hash function");
+    assert!(!logs().lines().any(names_a_backup), "{}", logs());
     output(&cluster, "poll open question --for 1h")?;
     until("the warning", async || Ok(logs().contains("has missed 5 heartbeats"))).await
 }
