@@ -44,7 +44,7 @@ async fn there_and_back() -> Result<(), Failed> {
     }
     cluster.up_led_by_first().await?;
     for order in [POLICY, &format!("--before={}", users.first_slot)] {
-        let line = format!("retention {order}");
+        let line = format!("retention {order} --yes");
         until(&line, async || Ok(command_on(old, &cluster, &line).run_async().await?.status == 0))
             .await?;
     }

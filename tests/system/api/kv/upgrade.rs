@@ -130,6 +130,7 @@ async fn history(http: &Http) -> Result<Vec<String>, Failed> {
 async fn restored_history(backup: &Path) -> Result<Vec<String>, Failed> {
     let mut cluster = TestCluster::formatted(1)?;
     cluster.wipe(NODES[0])?;
+    cluster.expect_warnings(&["suspended since the restore"]);
     let restore = "restore --id=0 --ballast=0 --first-slot=1000000";
     cluster.on_store(NODES[0], restore).arg(backup).run()?.success()?;
     cluster.up().await?;

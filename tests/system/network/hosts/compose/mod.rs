@@ -152,6 +152,7 @@ async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
             "INDELIBLE_CLUSTER_FILE": "/var/lib/indelible/cluster.toml",
             "INDELIBLE_STORE": "/var/lib/indelible/store",
             "INDELIBLE_LISTEN": "0.0.0.0:7000",
+            "INDELIBLE_TLS": "off",
             "HEALTH_PATH": "/readyz",
         });
     }
