@@ -108,9 +108,11 @@ fn replay() -> Result<(), Failed> {
     master.finish(script, TIMEOUT)?.cleanly()?;
     let texts = [
         "A partition separates node 0 from the other nodes.",
-        "Node 1 drops all of the messages to node 0",
-        "Node 2 drops all of the messages to node 0",
-        r#""cut":[1,2]"#,
+        // The subject of this sentence depends on which events share a step.
+        "all of the messages to node 0 from now on",
+        r#""n":0,"cut":[1,2]"#,
+        r#""n":1,"cut":[0]"#,
+        r#""n":2,"cut":[0]"#,
         "The script reconnects all nodes.",
     ];
     check_page(&page, &texts)
