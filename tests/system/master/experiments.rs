@@ -25,6 +25,7 @@ pub(super) fn tests() -> Vec<Trial> {
         need::test(&name("a_client_that_outlives_lost_data_is_reported"), &[seccomp], outlived),
         need::test(&name("a_refusal_is_reported_on_request"), &[seccomp], reported_refusal),
         need::test(&name("two_values_in_one_slot_are_an_error"), &[seccomp], forked),
+        need::test(&name("all_clear_returns_with_a_server_ahead"), &[seccomp], server_ahead),
         need::test(&name("grade_skips_only_what_cannot_run"), &[seccomp, gcc], unsupported),
     ]
 }
@@ -134,6 +135,18 @@ fn forked() -> Result<(), Failed> {
         let texts = ["two different values in slot 1", "--keep", "audit"];
         check_failure(&finished, exit::UNAVAILABLE, &texts);
     }
+    Ok(())
+}
+
+/// Two servers forget a message and elect a leader, before the third returns with that message.
+/// Fails if `allClear` waits for that server to agree with the leader.
+fn server_ahead() -> Result<(), Failed> {
+    let script = format!(
+        "{TRACKED}ignoreFsync 0 1\nsendMessage 0 b\nallClear\ncrashClient 0\ncutPower 0 1 2\n\
+         restartServer 0\nrestartServer 1\nallClear\nrestartServer 2\nallClear\n\
+         crashServer 2\nprintDisk 2"
+    );
+    assert_eq!(master::script(script.as_bytes(), TIMEOUT)?.output, b"0 0: a\n1 0: b\n");
     Ok(())
 }
 

@@ -61,8 +61,8 @@ impl Room {
         Ok(())
     }
 
-    /// Returns a slot in which a dead server and a different one have decided different values.
-    async fn find_conflict(&mut self, node: NodeId) -> Option<Slot> {
+    /// Returns a slot in which this server and a different one have decided different values.
+    pub(super) async fn find_conflict(&mut self, node: NodeId) -> Option<Slot> {
         let own = self.decided_messages(node).await?;
         for other in self.servers().filter(|other| *other != node) {
             let theirs = self.decided_messages(other).await.unwrap_or_default();

@@ -340,8 +340,10 @@ impl Room {
                 let Some(status) = self.status(*node).await? else {
                     return Ok(Progress::Waiting(Awaited::Server(*node)));
                 };
-                decided = decided.max(status.decided);
-                statuses.push(status);
+                if !self.remembers_lost_slots(&status, leader.as_ref()).await {
+                    decided = decided.max(status.decided);
+                    statuses.push(status);
+                }
             }
             let late = match leader.as_ref().filter(|it| self.partition.is_with(it.node, &side)) {
                 Some(leader) => find_late_follower(leader, &statuses, followers),
@@ -352,6 +354,18 @@ impl Room {
             }
         }
         Ok(Progress::Settled(decided))
+    }
+
+    /// Whether a server has decisions that the leader's majority has lost and not yet replaced.
+    /// Such a server stays ahead of the leader, and no client hears of those decisions.
+    async fn remembers_lost_slots(
+        &mut self,
+        own: &NodeStatus,
+        leader: Option<&NodeStatus>,
+    ) -> bool {
+        self.has_lost_data()
+            && leader.is_some_and(|leader| own.decided > leader.decided)
+            && self.find_conflict(own.node).await.is_none()
     }
 }
 

@@ -249,8 +249,9 @@ fn random_script(seed: u64) -> String {
             script += &format!("sendMessage 0 m{round}.{number}\n");
         }
         script += &format!("allClear\ncrashClient 0\ncutPower {}\n", victims.join(" "));
+        // The faulty disks come last, or timing would decide whether their nodes detect a loss.
         for command in ["printDisk", "restartServer"] {
-            script.extend(victims.iter().map(|node| format!("{command} {node}\n")));
+            script.extend(victims.iter().rev().map(|node| format!("{command} {node}\n")));
         }
         script += "restartClient 0\nallClear\n";
     }
