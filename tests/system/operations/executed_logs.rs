@@ -350,6 +350,8 @@ async fn hash_switch() -> Result<(), Failed> {
     let (mut cluster, node) = (TestCluster::running(1, &[]).await?, NodeId(0));
     cluster.send("first\n")?;
     cluster.wait_for_log(node, LINE).await?;
+    // The next commit records that decision, which a restarted node would otherwise make again.
+    cluster.send("decided\n")?;
     cluster.shut_down(node).await?;
     cluster.restart(&[node]).await?;
     cluster.send("second\n")?;
