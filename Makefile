@@ -207,7 +207,7 @@ measure:
 bench-%: ; @$(MAKE) --no-print-directory measure NAME=$*
 
 LIST_MEASUREMENTS = echo "usage: make measure NAME=x, where x is one of:"; \
-	awk '/^MEASURE_/ { printf "  %-10s%s\n", substr($$1, 9), text } { text = substr($$0, 2) }' \
+	awk '/^MEASURE_/ { printf "  %-13s%s\n", substr($$1, 9), text } { text = substr($$0, 2) }' \
 	Makefile; test -z "$(NAME)"
 BUILD = $(MAKE) --no-print-directory build
 # These measurements are system tests, which then run one at a time with their full counts.
@@ -218,13 +218,15 @@ SYSTEM_BENCH = $(BUILD) && $(TEST) --test system -- --bench --format terse
 # Chat messages through the HTTP API, and gateway memory use with 256 streams.
 MEASURE_api = $(SYSTEM_BENCH) api::lines::
 # Instruction counts against benches/instructions.txt; BASELINE=new updates it (needs valgrind).
-MEASURE_check = $(BENCH) --bench instructions -- $(if $(BASELINE),--new)
+MEASURE_check = $(BENCH) --bench instructions -- $(if $(BASELINE),--new,--check)
 # Failover time after the leader stops responding, with and without TLS.
 MEASURE_failover = $(SYSTEM_BENCH) consensus::failover_pause::
 # The cost of a long history: SIZES="10000 100000" messages.
 MEASURE_growth = $(BENCH) --bench growth -- $(SIZES)
 # 10,000 lock holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
 MEASURE_holds = $(SYSTEM_BENCH) api::many_holds::
+# Instructions per operation in each process, for all workloads or PART=put (needs valgrind).
+MEASURE_instructions = $(BENCH) --bench instructions -- $(PART)
 # `kv` compared with `etcdctl`, and the key routes with the topic routes (needs etcd).
 MEASURE_kv = $(SYSTEM_BENCH) api::kv::rates::
 # Node memory use when all tables are full.
