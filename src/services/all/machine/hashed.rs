@@ -7,20 +7,16 @@
 //! every version, because their results are stored to identify names and requests.
 
 use std::borrow::Borrow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Deref;
+use std::ops::RangeBounds;
 
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::paxos::Slot;
 use crate::rsm::{HashFunction, Rolling};
 use crate::wire::codec;
-
-/// The encoded size from which an item's hash is kept for its removal. A shorter item is hashed
-/// about as fast as its hash is looked up, and a table can have a million of them.
-const LARGE_ITEM_BYTES: usize = 1 << 10;
 
 pub(super) fn hash_using(function: HashFunction, bytes: &[u8]) -> u64 {
     let mut hash = Rolling::default().using(function);
@@ -42,22 +38,32 @@ pub(super) fn hash_of_encoded(encoded: &[u8]) -> u64 {
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// A `BTreeMap` with an incremental hash of its content. Reads go through `Deref`.
-#[derive(Clone, Debug)]
+/// A `BTreeMap` with an incremental hash of its content, and with the same encoding.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(transparent, bound(deserialize = "K: Ord + DeserializeOwned, V: DeserializeOwned"))]
 pub(super) struct HashedMap<K, V> {
-    map: BTreeMap<K, V>,
+    map: BTreeMap<K, Row<V>>,
     /// The result of the last call of `hash`, kept up to date. It is only a cache, so a map need
     /// not be told of an activation.
-    sum: RefCell<Option<Sum<K>>>,
+    #[serde(skip)]
+    sum: RefCell<Option<Sum>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+struct Row<V> {
+    value: V,
+    /// This item's part of the map's [`Sum`], if the map has one. Keeping it saves hashing the item
+    /// again when it is replaced or removed.
+    #[serde(skip)]
+    hash: Cell<u64>,
 }
 
 /// The sum of the hashes of all items under one function.
 #[derive(Clone, Debug)]
-struct Sum<K> {
+struct Sum {
     function: HashFunction,
     total: u64,
-    /// The hashes of the large items.
-    large: BTreeMap<K, u64>,
     /// The encoding of the item that was hashed last. It saves an allocation for each item.
     encoded: Vec<u8>,
 }
@@ -67,32 +73,19 @@ pub(super) trait Lookup<K>: Ord + Serialize + ToOwned<Owned = K> {}
 
 impl<K, Q: Ord + Serialize + ToOwned<Owned = K> + ?Sized> Lookup<K> for Q {}
 
-impl<K: Ord> Sum<K> {
-    fn add<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, value: &impl Serialize) {
-        let hash = self.hash_item(&(key, value));
-        self.total = self.total.wrapping_add(hash);
-        if self.encoded.len() >= LARGE_ITEM_BYTES {
-            self.large.insert(key.to_owned(), hash);
-        }
-    }
-
-    fn subtract<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, value: &impl Serialize)
-    where
-        K: Borrow<Q>,
-    {
-        let kept = self.large.remove(key);
-        let hash = kept.unwrap_or_else(|| self.hash_item(&(key, value)));
-        self.total = self.total.wrapping_sub(hash);
-    }
-
-    fn hash_item(&mut self, item: &impl Serialize) -> u64 {
+impl Sum {
+    fn add(&mut self, key: &(impl Serialize + ?Sized), row: &Row<impl Serialize>) {
         self.encoded.clear();
-        codec::encode_into(&mut self.encoded, item);
-        let encoded = &self.encoded;
-        match self.function {
-            HashFunction::Fnv => hash_of_encoded(encoded),
-            HashFunction::Xxh3 => hash_using(HashFunction::Xxh3, encoded),
-        }
+        codec::encode_into(&mut self.encoded, &(key, &row.value));
+        row.hash.set(match self.function {
+            HashFunction::Fnv => hash_of_encoded(&self.encoded),
+            HashFunction::Xxh3 => hash_using(HashFunction::Xxh3, &self.encoded),
+        });
+        self.total = self.total.wrapping_add(row.hash.get());
+    }
+
+    fn subtract<V>(&mut self, row: &Row<V>) {
+        self.total = self.total.wrapping_sub(row.hash.get());
     }
 }
 
@@ -101,37 +94,52 @@ impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
         self.replace(&key, value);
     }
 
-    /// Stores a value, and returns the previous one. An existing row is overwritten in place.
+    /// Stores a value, and returns the previous one.
     pub(super) fn replace<Q: Lookup<K> + ?Sized>(&mut self, key: &Q, value: V) -> Option<V>
     where
         K: Borrow<Q>,
     {
-        let row = self.map.get_mut(key);
+        self.replace_with(key, |_| value)
+    }
+
+    /// Stores a value that depends on the previous one, and returns that one. An existing row is
+    /// found once, and overwritten in place.
+    pub(super) fn replace_with<Q: Lookup<K> + ?Sized>(
+        &mut self,
+        key: &Q,
+        value: impl FnOnce(Option<&V>) -> V,
+    ) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let stored = self.map.get_mut(key);
+        let row = Row { value: value(stored.as_ref().map(|row| &row.value)), hash: Cell::new(0) };
         if let Some(sum) = self.sum.get_mut() {
-            if let Some(previous) = row.as_deref() {
-                sum.subtract(key, previous);
+            if let Some(previous) = &stored {
+                sum.subtract(previous);
             }
-            sum.add(key, &value);
+            sum.add(key, &row);
         }
-        match row {
-            Some(row) => Some(std::mem::replace(row, value)),
-            None => self.map.insert(key.to_owned(), value),
-        }
+        let previous = match stored {
+            Some(stored) => Some(std::mem::replace(stored, row)),
+            None => self.map.insert(key.to_owned(), row),
+        };
+        previous.map(|row| row.value)
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
-        let value = self.map.remove(key)?;
+        let row = self.map.remove(key)?;
         if let Some(sum) = self.sum.get_mut() {
-            sum.subtract(key, &value);
+            sum.subtract(&row);
         }
-        Some(value)
+        Some(row.value)
     }
 
     /// Removes the items that fail a test.
     pub(super) fn retain(&mut self, mut test: impl FnMut(&K, &V) -> bool) {
-        for (key, value) in self.map.extract_if(.., |key, value| !test(key, value)) {
+        for (_, row) in self.map.extract_if(.., |key, row| !test(key, &row.value)) {
             if let Some(sum) = self.sum.get_mut() {
-                sum.subtract(&key, &value);
+                sum.subtract(&row);
             }
         }
     }
@@ -141,11 +149,59 @@ impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
         let mut cached = self.sum.borrow_mut();
         cached.take_if(|sum| sum.function != function);
         let sum = cached.get_or_insert_with(|| {
-            let mut sum = Sum { function, total: 0, large: BTreeMap::new(), encoded: Vec::new() };
-            self.map.iter().for_each(|(key, value)| sum.add(key, value));
+            let mut sum = Sum { function, total: 0, encoded: Vec::new() };
+            self.map.iter().for_each(|(key, row)| sum.add(key, row));
             sum
         });
         sum.total
+    }
+}
+
+/// The reads of a `BTreeMap`.
+impl<K: Ord, V> HashedMap<K, V> {
+    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.map.get(key).map(|row| &row.value)
+    }
+
+    pub(super) fn first_key_value(&self) -> Option<(&K, &V)> {
+        self.map.first_key_value().map(|(key, row)| (key, &row.value))
+    }
+
+    pub(super) fn contains_key(&self, key: &K) -> bool {
+        self.map.contains_key(key)
+    }
+
+    pub(super) fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(
+        &self,
+        range: R,
+    ) -> impl DoubleEndedIterator<Item = (&K, &V)> + use<'_, K, V, Q, R>
+    where
+        K: Borrow<Q>,
+    {
+        self.map.range(range).map(|(key, row)| (key, &row.value))
+    }
+
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        self.map.iter().map(|(key, row)| (key, &row.value))
+    }
+
+    pub(super) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.map.keys()
+    }
+
+    pub(super) fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
+        self.map.values().map(|row| &row.value)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.map.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.map.is_empty()
     }
 }
 
@@ -155,35 +211,11 @@ impl<K, V> Default for HashedMap<K, V> {
     }
 }
 
-impl<K, V> Deref for HashedMap<K, V> {
-    type Target = BTreeMap<K, V>;
-
-    fn deref(&self) -> &BTreeMap<K, V> {
-        &self.map
-    }
-}
-
-impl<K: Serialize, V: Serialize> Serialize for HashedMap<K, V> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.map.serialize(serializer)
-    }
-}
-
-impl<'de, K, V> Deserialize<'de> for HashedMap<K, V>
-where
-    K: Ord + DeserializeOwned,
-    V: DeserializeOwned,
-{
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(HashedMap { map: BTreeMap::deserialize(deserializer)?, sum: RefCell::default() })
-    }
-}
-
 pub(super) type SlotSet = HashedMap<Slot, ()>;
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use serde::Serializer;
 
     use super::*;
 
@@ -197,26 +229,28 @@ mod tests {
             match rng.u8(..5) {
                 0 => drop(map.remove(&key)),
                 1 => map.retain(|other, _| *other != key),
-                _ => map.insert(key, vec![rng.u8(..); rng.usize(..2 * LARGE_ITEM_BYTES)]),
+                _ => map.insert(key, vec![rng.u8(..); rng.usize(..2000)]),
             }
             let function = if step < 200 { HashFunction::Fnv } else { HashFunction::Xxh3 };
-            let fresh = HashedMap { map: map.map.clone(), sum: RefCell::default() };
+            let plain: BTreeMap<_, _> = map.iter().collect();
+            assert_eq!(codec::encode(&map), codec::encode(&plain), "step {step}");
+            let fresh: HashedMap<u8, Vec<u8>> = codec::decode(&codec::encode(&map)).expect("a map");
             assert_eq!(map.hash(function), fresh.hash(function), "step {step}");
         }
     }
 
-    /// A large value that counts how often it is encoded.
+    /// A value that counts how often it is encoded.
     struct Counted<'a>(&'a Cell<u32>);
 
     impl Serialize for Counted<'_> {
         fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
             self.0.set(self.0.get() + 1);
-            serializer.serialize_bytes(&[0; LARGE_ITEM_BYTES])
+            serializer.serialize_u8(0)
         }
     }
 
     #[test]
-    fn a_large_item_is_not_hashed_again_for_its_removal() {
+    fn an_item_is_not_hashed_again_for_its_removal() {
         let count = Cell::new(0);
         let mut map = HashedMap::default();
         map.insert(1, Counted(&count));

@@ -4,13 +4,14 @@
 //! state. The node that admits a command looks its names up in this local index, and writes the key
 //! of a look-alike into [`Name::folded`]. `apply` then treats the two names as one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::super::Name;
 use super::super::fold::skeletons;
 use super::super::messages::{NAME_BYTES_MAX, NAMES_MAX};
+use super::hashed::HashedMap;
 
 /// The size at which the index is dropped, to shed names that were freed or refused.
 const ENTRIES_MAX: usize = 10 * NAMES_MAX;
@@ -52,7 +53,7 @@ impl LookAlikes {
     /// Returns the key of another name that looks like this one.
     pub(super) fn find(
         &mut self,
-        table: &BTreeMap<Bytes, impl Shown>,
+        table: &HashedMap<Bytes, impl Shown>,
         name: &Name,
         role: Role,
     ) -> Option<Bytes> {
@@ -87,7 +88,7 @@ impl LookAlikes {
         later.map_while(move |(found, key)| (found == skeleton).then_some(key))
     }
 
-    fn update(&mut self, table: &BTreeMap<Bytes, impl Shown>) {
+    fn update(&mut self, table: &HashedMap<Bytes, impl Shown>) {
         if self.index.len() > ENTRIES_MAX {
             *self = LookAlikes::default();
         }

@@ -71,12 +71,19 @@ impl Index {
     pub(in super::super) fn add(&mut self, slot: Slot, entry: &[u8]) {
         let before = self.bytes;
         self.bytes += entry.len() as u64 + ENTRY_BYTES;
+        // Returns a track with this entry added.
+        let mut extended = |mut track: Track| {
+            if before - track.bytes >= GAP_BYTES {
+                self.runs.push(track.id, track.start..track.end);
+                track.start = slot;
+            }
+            Track { end: slot.next(), bytes: self.bytes, ..track }
+        };
         if is_of_room(entry) {
-            self.room = self.extended(self.room, slot, before);
+            self.room = extended(self.room);
         } else if let Some((_, topic)) = Event::peek(entry) {
             let new = Track::empty(slot, before);
-            let track = self.extended(self.topics.get(topic).copied().unwrap_or(new), slot, before);
-            self.topics.replace(topic, track);
+            self.topics.replace_with(topic, |track| extended(track.copied().unwrap_or(new)));
         }
         if self.runs.count() > RUNS_MAX {
             self.runs.merge(RUNS_MAX / 5 * 4);
@@ -184,7 +191,7 @@ impl Index {
     pub(super) fn select_after<'a>(
         &'a self,
         selection: &'a Selection,
-        after: &str,
+        after: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a Track)> {
         let matching = |pattern: &'a String| {
             let prefix = pattern.trim_end_matches('*');
@@ -235,15 +242,6 @@ impl Index {
     pub(super) fn hash(&self, function: HashFunction) -> u64 {
         let Index { topics, room, runs, bytes, forgotten } = self;
         hash_of(&(topics.hash(function), room, runs.hash(), bytes, forgotten))
-    }
-
-    /// Returns a track with one more entry. The entries before that one have this size.
-    fn extended(&mut self, mut track: Track, slot: Slot, before: u64) -> Track {
-        if before - track.bytes >= GAP_BYTES {
-            self.runs.push(track.id, track.start..track.end);
-            track.start = slot;
-        }
-        Track { end: slot.next(), bytes: self.bytes, ..track }
     }
 
     /// Returns the slot after a track's last entry below `first`, or its earlier loss. `in_tail` is
@@ -308,11 +306,11 @@ mod tests {
         index.runs.merge(100);
         assert!((80..=100).contains(&index.runs.count()), "{}", index.runs.count());
         for (slot, topic) in events {
-            let (tracks, slot) = ([&index.topics[topic]], Slot(slot));
+            let (tracks, slot) = ([index.topics.get(topic).expect("a topic")], Slot(slot));
             assert_eq!(index.next(&tracks, slot), Some(slot));
             assert_eq!(index.previous(&tracks, slot.next()), Some(slot.next()));
         }
-        let rare = [&index.topics["rare"]];
+        let rare = [index.topics.get("rare").expect("a topic")];
         assert_eq!(index.next(&rare, Slot(301)), Some(Slot(600)));
         assert_eq!(index.previous(&rare, Slot(600)), Some(Slot(301)));
     }

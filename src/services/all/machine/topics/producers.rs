@@ -75,8 +75,8 @@ impl Producers {
 
     /// The time of the newest event of any producer; 0 without producers.
     pub(in super::super) fn newest_ms(&self) -> u64 {
-        let newest = self.records.last_key_value();
-        newest.map_or(0, |(_, record)| record.expires_ms.saturating_sub(PRODUCER_TTL_MS))
+        let newest = self.records.values().next_back();
+        newest.map_or(0, |record| record.expires_ms.saturating_sub(PRODUCER_TTL_MS))
     }
 
     /// Leaves each producer the time that it had left before log time was set back.
@@ -108,6 +108,7 @@ impl Producers {
     }
 
     fn find(&self, producer: ProducerId) -> Option<(&Slot, &Record)> {
-        self.records.get_key_value(self.slots.get(&producer)?)
+        let slot = self.slots.get(&producer)?;
+        Some((slot, self.records.get(slot)?))
     }
 }
