@@ -10,6 +10,7 @@
 //! An even later copy is refused before it is proposed (`SessionTable::may_have_forgotten`).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -276,35 +277,36 @@ impl SessionTable {
         request: &Request,
         apply: impl FnOnce(u64) -> Bytes,
     ) -> Outcome {
-        let last = self.table.get(&request.client).map_or(0, |session| session.last);
+        let row = self.table.entry(request.client);
+        let last = if let Entry::Occupied(row) = &row { row.get().last } else { 0 };
         // A lower number is a retry, which must not be applied twice. A higher one has overtaken a
         // lost request, and would break the client's order.
         let is_next = request.number.0 == last + 1;
         // An ended session has no row, so a late copy of its request 1 looks like a new session.
-        if is_next && !self.has_ended(request.client) {
-            let session = self.table.entry(request.client).or_default();
-            // The first request fixes the time to live, on which the leader's lease then relies.
-            if last == 0 {
-                session.ttl_ms = request.ttl_ms;
-            } else {
-                self.usage.remove(session);
-            }
-            session.last = request.number.0;
-            // The client has the replies below its low-water mark, and never retries those
-            // requests. The maximum bounds the memory for a client that does not raise its mark.
-            let is_seen = |number: &u64| *number < request.low_water.0;
-            let replies = Arc::make_mut(&mut session.replies);
-            while replies.len() >= REPLIES_MAX || replies.keys().next().is_some_and(is_seen) {
-                let oldest = replies.pop_first();
-                session.reply_bytes -= oldest.map_or(0, |(_, (_, reply))| reply.len());
-            }
-            let reply = apply(session.ttl_ms);
-            session.reply_bytes += reply.len();
-            replies.insert(request.number.0, (slot, reply));
-            self.usage.add(session);
+        if !is_next || self.ended_at.contains_key(&request.client) {
+            return self.outcome(request.client, request.number);
         }
-        // The outcome comes from the table, so a retry gets the same one as the first copy.
-        self.outcome(request.client, request.number)
+        let session = row.or_default();
+        // The first request fixes the time to live, on which the leader's lease then relies.
+        if last == 0 {
+            session.ttl_ms = request.ttl_ms;
+        } else {
+            self.usage.remove(session);
+        }
+        session.last = request.number.0;
+        // The client has the replies below its low-water mark, and never retries those requests.
+        // The maximum bounds the memory for a client that does not raise its mark.
+        let is_seen = |number: &u64| *number < request.low_water.0;
+        let replies = Arc::make_mut(&mut session.replies);
+        while replies.len() >= REPLIES_MAX || replies.keys().next().is_some_and(is_seen) {
+            let oldest = replies.pop_first();
+            session.reply_bytes -= oldest.map_or(0, |(_, (_, reply))| reply.len());
+        }
+        let reply = apply(session.ttl_ms);
+        session.reply_bytes += reply.len();
+        replies.insert(request.number.0, (slot, reply.clone()));
+        self.usage.add(session);
+        Outcome::Applied(slot, reply)
     }
 
     /// Ends a leased session in this slot and returns its time to live. Later requests of the

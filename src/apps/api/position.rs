@@ -93,8 +93,10 @@ impl LogName {
 
     /// Adds the name to the headers of an answer.
     pub(super) fn add_to(&self, headers: &mut HeaderMap) {
-        let value = HeaderValue::from_str(&self.text).ok();
-        headers.extend(value.map(|value| (HeaderName::from_static("indelible-log"), value)));
+        // `extend` would size a new map for one header, and each later header would enlarge it.
+        if let Ok(value) = HeaderValue::from_str(&self.text) {
+            headers.insert(const { HeaderName::from_static("indelible-log") }, value);
+        }
     }
 }
 

@@ -385,6 +385,12 @@ impl Command {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Command> {
         decode(bytes)
     }
+
+    /// Returns the command to send instead, if this reply says that version 4 was not active.
+    pub(crate) fn fallback(self, slot: Slot, reply: &[u8]) -> Option<Command> {
+        let Command::Key(write) = self else { return None };
+        write.fallback(slot, reply).map(Command::from)
+    }
 }
 
 impl From<Append> for Write {
@@ -421,11 +427,8 @@ impl Action {
 }
 
 impl Write {
-    /// Returns the write to send instead, if this reply says that version 4 was not active.
+    /// Like [`Command::fallback`], for the write of a key command.
     pub(crate) fn fallback(self, slot: Slot, reply: &[u8]) -> Option<Write> {
-        if !self.action.is_for_keys() {
-            return None;
-        }
         let action = match (Reply::decode(slot, reply)?, self.action) {
             // A new cluster is about to activate version 4, and its keys must get their mark.
             (Reply::Inactive(_), action) => action,
@@ -457,8 +460,20 @@ impl Refusal {
 }
 
 impl Event {
+    #[cfg(any(test, feature = "sim"))]
     pub(crate) fn encode(&self) -> Bytes {
         encode(self)
+    }
+
+    /// Returns the archive entry for an event of this origin, and the same without the origin. The
+    /// two share their memory.
+    pub(crate) fn encode_with(&self, origin: Origin) -> (Bytes, Bytes) {
+        let entry = encode(&(self, origin as u8));
+        let event = entry.slice(..entry.len() - 1);
+        match origin {
+            Origin::Append => (event.clone(), event),
+            Origin::Keep | Origin::Put => (entry, event),
+        }
     }
 
     /// Decodes an archive entry; `None` if it is no event of a topic.
@@ -469,16 +484,6 @@ impl Event {
     /// Returns the time and the topic of an archive entry, without copying anything.
     pub(crate) fn peek(entry: &[u8]) -> Option<(u64, &str)> {
         EventHead::of(entry).map(|head| (head.time_ms, head.topic))
-    }
-}
-
-impl Origin {
-    /// Returns the archive entry for an encoded event.
-    pub(crate) fn add_to(self, event: Bytes) -> Bytes {
-        match self {
-            Origin::Append => event,
-            Origin::Keep | Origin::Put => [&event[..], &[self as u8]].concat().into(),
-        }
     }
 }
 

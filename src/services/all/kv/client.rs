@@ -17,7 +17,7 @@ use crate::services::all::topics::{
 use crate::services::all::{self, Actor, Proof, Reply};
 use crate::wire::codec;
 
-/// The interval at which a waiting call checks whether the cluster has rejected the client.
+/// The interval at which a waiting watch checks whether the cluster has rejected the client.
 const REJECTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A client that reads and writes keys directly on the nodes. Clones share one session.
@@ -236,11 +236,12 @@ impl KvClient {
         action: Action,
         condition: Condition,
     ) -> Result<Slot, Error> {
-        let write = write_for(key, action, condition);
-        let send = |write| self.wait_for(self.session.call(Command::from(write).encode()));
-        let mut reply = send(write.clone()).await?;
-        if let Some(fallback) = reply.body.as_ref().and_then(|it| write.fallback(reply.slot, it)) {
-            reply = send(fallback).await?;
+        let command = Command::from(write_for(key, action, condition));
+        let send = |command: &Command| self.wait_for(self.session.call(command.encode()));
+        let mut reply = send(&command).await?;
+        if let Some(fallback) = reply.body.as_ref().and_then(|it| command.fallback(reply.slot, it))
+        {
+            reply = send(&fallback).await?;
         }
         decode_reply(key, &reply)
     }
@@ -284,11 +285,8 @@ impl KvClient {
         &self,
         call: impl Future<Output = Result<T, client::Error>>,
     ) -> Result<T, Error> {
-        let outcome = tokio::select! {
-            outcome = self.session.within(self.timeout, call) => outcome,
-            rejection = self.permanent_rejection() => return Err(Error::Rejected(rejection)),
-        };
-        let symptom = match outcome {
+        let is_rejected = || self.session.refusal().is_some_and(|it| it.is_final);
+        let symptom = match self.session.within_unless(self.timeout, is_rejected, call).await {
             // A member that denies a request also closes the client.
             Some(Err(error)) if error.kind() == ErrorKind::Closed => Error::Client(error),
             Some(result) => return Ok(result?),

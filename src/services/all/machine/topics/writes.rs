@@ -116,8 +116,9 @@ impl Topics {
             }
         }
         let claim = room.names.check(&by, at)?;
-        self.check_kind(&topic, &action)?;
         let last = self.index.last(&topic);
+        let kept = self.tables.kept.get(&topic);
+        self.check_kind(&topic, &action, kept)?;
         if fence.is_some_and(|(lock, token)| !locks.is_held_with(&lock, token)) {
             return Err(Refusal::NotHeld { last });
         }
@@ -133,7 +134,7 @@ impl Topics {
             Action::Keep(data) => append(self, topic, data, Origin::Keep)?,
             Action::Put(data) => append(self, topic, data, Origin::Put)?,
             Action::PutSameType(data) => {
-                let data = self.with_current_type(&topic, data)?;
+                let data = with_type_of(kept, data)?;
                 append(self, topic, data, Origin::Put)?
             }
             // If retention has ended an event topic of this name, its readers must still see a gap.
@@ -153,24 +154,15 @@ impl Topics {
     }
 
     /// Refuses a key command for an event topic, and an event that would expose a key to retention.
-    fn check_kind(&self, name: &str, action: &Action) -> Result<(), Refusal> {
-        if action.is_for_keys() && self.is_event_topic(name) {
+    fn check_kind(&self, name: &str, action: &Action, kept: Option<&Kept>) -> Result<(), Refusal> {
+        // A name with a kept event is no event topic, so most writes need no further lookup.
+        if action.is_for_keys() && kept.is_none() && self.is_event_topic(name) {
             return Err(Refusal::EventTopic);
         }
         if matches!(action, Action::Append(_)) && self.marks.get(name).is_some() {
             return Err(Refusal::IsKey);
         }
         Ok(())
-    }
-
-    /// Gives the data of [`Action::PutSameType`] the type of the current value. A new key is text.
-    fn with_current_type(&self, name: &str, data: Data) -> Result<Data, Refusal> {
-        let current = self.tables.kept.get(name).and_then(|kept| EventHead::of(&kept.entry));
-        let is_json = current.is_some_and(|head| head.is_json);
-        if is_json && !data.is_json {
-            return Err(Refusal::NotJson);
-        }
-        Ok(Data { is_json, ..data })
     }
 
     /// Makes an event follow its topic's `last` one, if the tables have room. Returns its entry.
@@ -184,7 +176,9 @@ impl Topics {
     ) -> Result<Bytes, Refusal> {
         let is_kept = origin != Origin::Append;
         let topic = &event.topic;
-        let entry = event.encode();
+        // Earlier versions record no origin, which reads as that of an append.
+        let recorded = if self.marks.is_active() { origin } else { Origin::Append };
+        let (entry, copy) = event.encode_with(recorded);
         let growth = Growth { used: self.index.topic_count(), added: 1, limit: TOPICS_MAX };
         if last.is_none() && !self.has_room(&self.tables.topic_shares, name, growth) {
             return Err(Refusal::TooManyTopics);
@@ -193,7 +187,7 @@ impl Topics {
             return Ok(entry);
         }
         let tables = &mut self.tables;
-        if is_kept && !tables.kept.has_room(name, topic, &entry) {
+        if is_kept && !tables.kept.has_room(name, topic, &copy) {
             return Err(Refusal::TooMuchKept);
         }
         match last {
@@ -208,12 +202,12 @@ impl Topics {
         }
         if is_kept {
             let previous_end = last.map_or(Slot(0), Slot::next);
-            tables.kept.insert(name, topic, Kept { entry: entry.clone(), previous_end });
+            tables.kept.insert(name, topic, Kept { entry: copy, previous_end });
             self.marks.record(topic, origin, context.at, last, context.time_ms);
         } else {
             tables.kept.remove(topic);
         }
-        Ok(if self.marks.is_active() { origin.add_to(entry) } else { entry })
+        Ok(entry)
     }
 
     /// Deletes a topic. Returns the entry that tells its readers, if it has had any events.
@@ -239,4 +233,14 @@ impl Topics {
     {
         if self.tables.is_active { shares.has_room(name, growth) } else { growth.is_within_limit() }
     }
+}
+
+/// Gives the data of [`Action::PutSameType`] the type of the current value. A new key is text.
+fn with_type_of(current: Option<&Kept>, data: Data) -> Result<Data, Refusal> {
+    let head = current.and_then(|kept| EventHead::of(&kept.entry));
+    let is_json = head.is_some_and(|head| head.is_json);
+    if is_json && !data.is_json {
+        return Err(Refusal::NotJson);
+    }
+    Ok(Data { is_json, ..data })
 }
