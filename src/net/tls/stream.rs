@@ -97,7 +97,7 @@ impl Session {
 
     fn poll_read(
         &self,
-        socket: &mut (impl AsyncRead + Unpin),
+        socket: &mut OwnedReadHalf,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
@@ -118,6 +118,8 @@ impl Session {
                 }
                 Err(error) => return Poll::Ready(Err(error)),
             }
+            // Most polls find no data, and rustls would prepare its buffer before it notices that.
+            ready!(socket.as_ref().poll_read_ready(cx))?;
             match connection.read_tls(&mut NonBlocking { socket: &mut *socket, cx: &mut *cx }) {
                 Ok(_) => (),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,

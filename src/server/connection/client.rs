@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::io::{AsyncReadExt, Chain};
 use tokio::sync::mpsc;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
@@ -94,12 +95,16 @@ pub(crate) async fn serve(
         download,
         multiplexed,
     };
-    let outcome = tokio::select! {
-        why = denied => Err(why),
-        outcome = read_requests(stream, handler) => outcome,
-        () = updates.run() => Ok(()),
-        outcome = replies.write_rest() => outcome,
-    };
+    // Unlike the branches of a `select!`, these futures are polled only when they are woken, so a
+    // request does not pay for the other three.
+    let mut parts = FuturesUnordered::from_iter([
+        read_requests(stream, handler).boxed(),
+        updates.run().map(Ok).boxed(),
+        replies.write_rest().boxed(),
+        denied.map(Err).boxed(),
+    ]);
+    let outcome = parts.next().await.expect("the set is not empty");
+    drop(parts);
     replies.close();
     on_closed(client);
     outcome
