@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use indelible::client::Probe;
 use indelible::internals::tools::local::Ports;
 use indelible::net::tls::{self, Mode, Tls};
+use indelible::services::poll::client::{PollClient, Terms};
 use indelible::{Cluster, NodeStatus, Role};
 use tempfile::TempDir;
 use tokio::io::AsyncBufReadExt;
@@ -131,8 +132,15 @@ impl Servers {
             gateway = Some((process, at));
         }
         let servers = Servers { setup, nodes, gateway, cluster, folder, _ports: ports };
-        retry(async || servers.settled_leader().await).await?;
+        retry(async || servers.check_backups().await).await?;
         Ok(servers)
+    }
+
+    /// Fails unless both followers have joined as backups of the poll service. Until then, they
+    /// keep connecting to the leader, and those handshakes would count.
+    async fn check_backups(&self) -> Outcome<()> {
+        let roles = PollClient::open(&self.cluster, Terms::default()).office().await?;
+        if roles.backups.len() < NODES - 1 { Err("a backup has not joined".into()) } else { Ok(()) }
     }
 
     /// Returns the leader. Fails unless all nodes vote, and have applied the same slots.
