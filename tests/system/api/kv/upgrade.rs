@@ -1,26 +1,31 @@
-//! A rolling upgrade from the previous release, with keys, registers and event topics.
+//! Keys, registers and event topics in a cluster that mixes this release and the previous one.
 //!
-//! The cluster starts from the stores of release 0.10.0, and one member is down. It therefore stays
-//! at service version 3 until that member returns.
+//! The rolling upgrade starts from the stores of release 0.10.0, and one member is down. The
+//! cluster therefore stays at service version 3 until that member returns.
 
 use std::path::Path;
 
+use indelible::client::Probe;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 use serde_json::Value;
 
-use super::kv;
+use super::{kv, open_client};
 use crate::api::http_client::{ApiGateway, Http};
 use crate::api::released::with_stores;
 use crate::support::need::Need::{Program, Released};
 use crate::support::released::{self, command_on};
-use crate::support::{PROGRAM, Run, TestCluster, test_if, until};
+use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, test_if, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 pub(super) fn tests() -> Vec<Trial> {
     let name = "api::kv::values_and_events_survive_a_rolling_upgrade";
-    vec![test_if(name, &[Program("xz"), Released(released::newest())], rolling_upgrade)]
+    let hashes = "api::kv::both_releases_hash_overwritten_keys_alike";
+    vec![
+        test_if(name, &[Program("xz"), Released(released::newest())], rolling_upgrade),
+        test_if(hashes, &[Released(released::newest())], same_hashes),
+    ]
 }
 
 /// The commands and a gateway of one release.
@@ -77,6 +82,41 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     assert_eq!(restored_history(&cluster.path("previous.backup")).await?, before_version_4);
     assert_eq!(restored_history(&cluster.path("erased.backup")).await?, written);
     Ok(())
+}
+
+/// Fails if a row that is overwritten or removed leaves a different state hash than it does in the
+/// previous release. The hashes are incremental from the first comparison on.
+async fn same_hashes() -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(3)?;
+    cluster.set_program_of(NODES[0], Path::new(released::newest().program));
+    cluster.up().await?;
+    wait_for_version(&cluster, 4).await?;
+    let client = open_client(&cluster)?;
+    for bytes in [1, 4096, 256, 4096, 0] {
+        for number in 0..20 {
+            client.put(&format!("key/{number}"), &"v".repeat(bytes + number)).await?;
+        }
+        client.delete("key/7").await?;
+        compare_state_hashes(&cluster).await?;
+    }
+    Ok(())
+}
+
+/// Waits until all nodes are at the same slot, and then requires equal state hashes.
+async fn compare_state_hashes(cluster: &TestCluster) -> Result<(), Failed> {
+    until("all nodes have applied the same slots", async || {
+        let mut digests = Vec::new();
+        for node in NODES {
+            let probe = Probe::find_node(cluster.cluster(), node, TIMEOUT).await?;
+            digests.push(probe.state_hashes().await?.pop().ok_or("a node has no state hash")?);
+        }
+        let is_same_slot = digests.iter().all(|digest| digest.slot == digests[0].slot);
+        if is_same_slot {
+            assert_eq!(digests, [digests[0]; 3]);
+        }
+        Ok(is_same_slot)
+    })
+    .await
 }
 
 impl Clients {
