@@ -222,6 +222,23 @@ async fn a_new_client_goes_straight_to_the_leader_that_has_answered() {
     }
 }
 
+/// Fails if a receiver is not woken for the number of unanswered requests, or if that number is
+/// not stored while no receiver exists.
+#[tokio::test]
+async fn the_status_counts_unanswered_requests() {
+    let (cluster, mocks) = mocks(1).await;
+    let client = Client::open(&cluster, ClientId(1));
+    let mut conn = mocks[0].open(Some(0)).await;
+    let _ticket = client.submit(body("a")).await.expect("taken");
+    assert_eq!(conn.request().await, 1);
+    let mut status = client.status();
+    assert_eq!(status.borrow_and_update().unanswered, 1);
+    conn.apply(1, 0).await;
+    within(status.changed()).await.expect("lives");
+    let _second = client.submit(body("b")).await.expect("taken");
+    within(status.wait_for(|it| it.unanswered == 1)).await.expect("lives");
+}
+
 /// Fails if the client does not follow the leader that a greeting, a notice or a refusal names.
 #[tokio::test]
 async fn the_client_goes_to_the_leader_whoever_names_it() {
