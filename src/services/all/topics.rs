@@ -460,7 +460,6 @@ impl Refusal {
 }
 
 impl Event {
-    #[cfg(any(test, feature = "sim"))]
     pub(crate) fn encode(&self) -> Bytes {
         encode(self)
     }
