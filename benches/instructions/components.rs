@@ -30,7 +30,7 @@ const WORK: [Work; 3] = [("codec", code, 500), ("protocol", decide, 200), ("comm
 pub(crate) fn count(part: &str) -> Outcome<Vec<Count>> {
     let count = |(name, _, times): Work| {
         let instructions = instructions(name)? / times;
-        Ok(Count { name: name.to_owned(), instructions, tolerance: TOLERANCE })
+        Ok(Count { name: name.to_owned(), instructions, tolerance: TOLERANCE, slack: 0 })
     };
     WORK.into_iter().filter(|(name, ..)| name.contains(part)).map(count).collect()
 }

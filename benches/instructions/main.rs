@@ -34,6 +34,8 @@ struct Count {
     instructions: u64,
     /// The share by which the count may exceed its baseline.
     tolerance: f64,
+    /// The instructions by which the count may exceed its baseline in addition.
+    slack: u64,
 }
 
 fn main() -> Outcome<ExitCode> {
@@ -72,7 +74,7 @@ fn compare(counts: &[Count]) -> Outcome<bool> {
     }
     let baseline = std::fs::read_to_string(BASELINE)?;
     let mut is_fine = true;
-    for Count { name, instructions, tolerance } in counts {
+    for Count { name, instructions, tolerance, slack } in counts {
         print!("{name:<34} {instructions:>8} instructions, ");
         let line = baseline.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let Some(before) = line else {
@@ -80,8 +82,9 @@ fn compare(counts: &[Count]) -> Outcome<bool> {
             is_fine = false;
             continue;
         };
-        let ratio = *instructions as f64 / before.parse::<f64>()?;
-        let grows = ratio > 1.0 + tolerance;
+        let before: f64 = before.parse()?;
+        let ratio = *instructions as f64 / before;
+        let grows = *instructions as f64 > before * (1.0 + tolerance) + *slack as f64;
         is_fine &= !grows;
         println!("{ratio:.3} of the baseline{}", if grows { "  too many" } else { "" });
     }

@@ -21,13 +21,17 @@ use tokio::net::TcpStream;
 use crate::Count;
 use crate::callgrind::Process;
 use crate::support::{self, Outcome};
-use crate::workloads::{self, CLIENTS, ROUNDS, Setup, Workload};
+use crate::workloads::{self, OPERATIONS, Setup, Workload};
 
 /// The argument that makes this program run the clients of one workload.
 pub(crate) const CLIENT_ROLE: &str = "--clients";
 
 /// The size of batches depends on timing, so these counts vary more than those of components.
 const TOLERANCE: f64 = 0.15;
+
+/// The additional tolerance for timers, whose work grows with the duration of a run. They account
+/// for most of a follower's count while the clients only read.
+const TIMER_INSTRUCTIONS: u64 = 1000;
 
 const NODES: usize = 3;
 const CLUSTER_FILE: &str = "cluster.toml";
@@ -187,8 +191,13 @@ impl Servers {
         for (role, process) in processes {
             let name = format!("{}/{role}", workload.name);
             let profile: PathBuf = profiles.join(name.replace('/', "-"));
-            let instructions = process.end(&profile)? / (CLIENTS * ROUNDS) as u64;
-            counts.push(Count { name, instructions, tolerance: TOLERANCE });
+            let instructions = process.end(&profile)? / OPERATIONS as u64;
+            counts.push(Count {
+                name,
+                instructions,
+                tolerance: TOLERANCE,
+                slack: TIMER_INSTRUCTIONS,
+            });
         }
         if retry(async || self.settled_leader().await).await? != leader {
             return Err(format!("the leader changed during {}", workload.name).into());

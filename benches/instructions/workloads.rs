@@ -12,11 +12,14 @@ use tokio::net::TcpStream;
 
 use crate::support::{self, Outcome, TIMEOUT};
 
-/// The number of clients. Each has its own connection, and sends one request at a time.
-pub(crate) const CLIENTS: usize = 64;
+/// The number of operations of a workload, which its clients share equally.
+pub(crate) const OPERATIONS: usize = 3200;
 
-/// The number of operations of each client.
-pub(crate) const ROUNDS: usize = 50;
+/// The number of keys in a small data set.
+const FEW_KEYS: usize = 64;
+
+/// The number of puts in flight while the keys are stored.
+const PUTS_IN_FLIGHT: usize = 64;
 
 /// The maximum number of keys in a cluster.
 const KEYS_MAX: usize = 10_000;
@@ -58,18 +61,18 @@ pub(crate) fn all() -> impl Iterator<Item = Workload> {
         ("chat/256", tail, Chat, 256, 0),
         ("chat/4KiB", tail, Chat, 4096, 0),
         ("lock", tail, Lock, 0, 0),
-        ("put/256", tail, Put, 256, CLIENTS),
-        ("get/256", tail, Get, 256, CLIENTS),
-        ("put/4KiB", tail, Put, 4096, CLIENTS),
-        ("get/4KiB", tail, Get, 4096, CLIENTS),
+        ("put/256", tail, Put, 256, FEW_KEYS),
+        ("get/256", tail, Get, 256, FEW_KEYS),
+        ("put/4KiB", tail, Put, 4096, FEW_KEYS),
+        ("get/4KiB", tail, Get, 4096, FEW_KEYS),
         ("put/all-keys", tail, Put, 256, KEYS_MAX),
         ("get/all-keys", tail, Get, 256, KEYS_MAX),
         ("sled-chat/256", sled, Chat, 256, 0),
         ("sled-chat/4KiB", sled, Chat, 4096, 0),
-        ("http-put/256", Setup::Gateway, Put, 256, CLIENTS),
-        ("http-get/256", Setup::Gateway, Get, 256, CLIENTS),
-        ("http-put/4KiB", Setup::Gateway, Put, 4096, CLIENTS),
-        ("http-get/4KiB", Setup::Gateway, Get, 4096, CLIENTS),
+        ("http-put/256", Setup::Gateway, Put, 256, FEW_KEYS),
+        ("http-get/256", Setup::Gateway, Get, 256, FEW_KEYS),
+        ("http-put/4KiB", Setup::Gateway, Put, 4096, FEW_KEYS),
+        ("http-get/4KiB", Setup::Gateway, Get, 4096, FEW_KEYS),
         ("http-put/all-keys", Setup::Gateway, Put, 256, KEYS_MAX),
         ("http-get/all-keys", Setup::Gateway, Get, 256, KEYS_MAX),
     ]
@@ -103,11 +106,17 @@ fn key(number: usize) -> String {
 }
 
 impl Workload {
+    /// The number of clients. Each has its own connection, and sends one request at a time. In
+    /// valgrind, more clients with large values would wait so long that their retry timers expire.
+    fn clients(self) -> usize {
+        if self.bytes > 256 { 16 } else { 64 }
+    }
+
     /// Writes each key once.
     pub(crate) async fn store_keys(self, cluster: &Cluster) -> Outcome<()> {
         let (client, value) = (KvClient::open(cluster, TIMEOUT)?, "v".repeat(self.bytes));
         let keys: Vec<String> = (0..self.keys).map(key).collect();
-        for keys in keys.chunks(CLIENTS) {
+        for keys in keys.chunks(PUTS_IN_FLIGHT) {
             try_join_all(keys.iter().map(|key| client.put(key, &value))).await?;
         }
         client.close().await;
@@ -123,7 +132,7 @@ impl Workload {
     ) -> Outcome<Vec<Caller>> {
         let open = |service| Client::open_service(service, cluster, new_id(), Options::default());
         let mut callers = Vec::new();
-        for number in 0..CLIENTS {
+        for number in 0..self.clients() {
             let connection = match (gateway, self.operation) {
                 (Some(at), _) => Connection::Http(BufReader::new(TcpStream::connect(at).await?)),
                 (None, Operation::Chat) => Connection::Chat(open("chat")),
@@ -146,7 +155,7 @@ pub(crate) async fn run(callers: Vec<Caller>) -> Outcome<Vec<Caller>> {
     let tasks = tokio::task::LocalSet::new();
     let spawn = |mut caller: Caller| {
         tasks.spawn_local(async move {
-            for round in 0..ROUNDS {
+            for round in 0..OPERATIONS / caller.workload.clients() {
                 caller.call(round).await?;
             }
             Ok(caller)
@@ -160,7 +169,8 @@ impl Caller {
     /// Performs one operation, and checks its result.
     async fn call(&mut self, round: usize) -> Outcome<()> {
         let Workload { operation, keys, bytes, .. } = self.workload;
-        let next_key = || key((round * CLIENTS + self.number) % keys);
+        let operation_number = round * self.workload.clients() + self.number;
+        let next_key = || key(operation_number % keys);
         let read = match (&mut self.connection, operation) {
             (Connection::Chat(client), _) => return support::write(client, bytes).await,
             (Connection::Lock(client), _) => return lock_and_unlock(client, self.number).await,
