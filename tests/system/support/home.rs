@@ -42,6 +42,8 @@ impl Home {
         if let (Some(directory), Ok(path)) = (Path::new(*PROGRAM).parent(), std::env::var("PATH")) {
             command.env("PATH", format!("{}:{path}", directory.display()));
         }
+        // Mesa, with which browsers draw, ignores `HOME` and looks up the user's real home.
+        command.env("MESA_SHADER_CACHE_DISABLE", "true");
         command.env("HOME", self.path())
     }
 }
