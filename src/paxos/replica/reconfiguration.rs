@@ -240,8 +240,11 @@ impl Replica {
         if is_later {
             // This node's configuration is closed, so its ballots can decide nothing new.
             self.step_down(fx);
-            // The ballot does not say how far its sender has decided. The first chunk will.
-            self.learner.on_hint(from, self.learner.decided().next());
+            // The ballot does not say how far its sender has decided. The first chunk will. If this
+            // log is damaged, the hint must exceed those of `hint_repair_source`, whose peers may
+            // all have been removed.
+            let known = self.learner.decided().max(self.acceptor.state.mark());
+            self.learner.on_hint(from, known.next());
             self.request_catch_up(Some(from), fx);
         }
         is_later

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, ELECTION};
 use crate::node::Event;
-use crate::paxos::{Change, Message, NodeId};
+use crate::paxos::{Change, Message, NodeId, Record};
 
 /// A leader fills its empty slots, and finds another leader's membership change in the first slot.
 /// Fails if the leader also fills the later slots, which belong to the new members. A duplicate of
@@ -61,4 +61,42 @@ fn store_copied_before_promotion_never_votes() {
     let is_checked = |it: &Cluster| it.has_stopped(new) || it.replica(new).may_vote();
     cluster.run_until(&[1, new], "the rollback check", is_checked);
     assert!(cluster.has_stopped(new), "a store that was rolled back votes");
+}
+
+/// Node 0 is down while both other members are replaced, and its log loses a decided slot. Fails if
+/// the node keeps asking the removed members for that slot, and never the new leader.
+#[test]
+#[ignore = "full tier"]
+fn a_damaged_log_is_repaired_after_all_its_peers_were_replaced() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.write(1, &[0, 1, 2]);
+    cluster.run(&[0, 1, 2], ELECTION);
+    let mut records = cluster.backup(0);
+    records.push(Record::Decided(cluster.replica(0).decided()));
+    for record in &mut records {
+        if let Record::Accepted(run) = record {
+            let ballot = Some(run.ballot);
+            // More than the peers have seen, so that the store passes the rollback check.
+            let pledges = 100;
+            *record =
+                Record::Lost { below: run.end(), promised: ballot, accepted_in: ballot, pledges };
+        }
+    }
+
+    let mut running = vec![1, 2];
+    for id in [3, 4] {
+        let new = cluster.add_learner(1, &running);
+        running.push(new);
+        cluster.run(&running, ELECTION);
+        cluster.change(1, &running, &Change::Vote(NodeId(id)));
+        cluster.run_until(&running, "a new voter", |it| it.replica(new).may_vote());
+    }
+    cluster.change(1, &running, &Change::Remove(NodeId(2)));
+    cluster.propose_change(1, &Change::Remove(NodeId(1)));
+    cluster.run_until(&[1, 3, 4], "a change", |it| !it.replica(3).config().is_member(NodeId(1)));
+    cluster.elect(3, &[3, 4]);
+
+    cluster.restart_from(0, records);
+    cluster.run(&[0], ELECTION / 2);
+    cluster.run_until(&[0, 3, 4], "the repair", |it| it.replica(0).may_vote());
 }
