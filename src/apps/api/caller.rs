@@ -75,7 +75,7 @@ impl Caller {
         let Some(tokens) = &gateway.tokens else {
             if ["forwarded", "x-forwarded-for"].iter().any(|it| parts.headers.contains_key(*it)) {
                 let message = "requests forwarded by a proxy require authentication; start the \
-                               gateway with --tokens";
+                               gateway with --tokens (or INDELIBLE_TOKENS)";
                 return Err(Code::Forbidden.with(message));
             }
             let name = given.as_deref().unwrap_or(NAME_DEFAULT);

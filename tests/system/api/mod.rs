@@ -224,6 +224,10 @@ async fn bad_calls() -> Result<(), Failed> {
         let answer = http.send(request, body).await?;
         assert_eq!(answer.error(), *expected, "{request} {header}: {}", answer.body);
     }
+    let proxied = http.with("X-Forwarded-For: 192.0.2.1").call("GET /v1/lines").await?;
+    for answer in [proxied, http.call("DELETE /v1/lines/0").await?] {
+        assert!(answer.body.contains("--tokens (or INDELIBLE_TOKENS)"), "{}", answer.body);
+    }
     assert!(http.lines(10).await?.is_empty());
     assert_eq!(http.call("GET /v1/locks").await?.ok(), json!({ "locks": [], "next": null }));
     http.call("GET /v1/polls/1").await?.fails("404 not_found");

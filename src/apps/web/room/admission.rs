@@ -188,7 +188,7 @@ impl Admission {
         given: &str,
     ) -> Result<Secret, String> {
         let none = "Moderation is not enabled in this room. To enable it, start `indelible web` \
-                    with --moderator-secret.";
+                    with --moderator-secret (or INDELIBLE_MODERATOR_SECRET).";
         self.secrets().moderator.ok_or(none)?;
         let given = Secret::moderator(given);
         let is_right = || Some(given) == self.secrets().moderator;
@@ -209,7 +209,7 @@ impl Admission {
         if !self.trusts(peer) {
             return Err(format!(
                 "This room can only be accessed through its login proxy. If {peer} is that proxy, \
-                 start `indelible web` with --trusted-proxy {peer}."
+                 start `indelible web` with --trusted-proxy {peer} (or INDELIBLE_TRUSTED_PROXY)."
             ));
         }
         // Two values mean that the browser sent the header too, beside the proxy's value.

@@ -271,7 +271,7 @@ async fn proxy() -> Result<(), Failed> {
     assert_says(&web.tab(json!({})).await?.next("locked").await?["text"], "x-user");
     let other = Web::of(&[&cluster], &format!("{flags} 10.0.0.1"))?;
     let refusal = other.tab_with(&headers, json!({})).await?.next("locked").await?;
-    assert_says(&refusal["text"], "--trusted-proxy 127.0.0.1");
+    assert_says(&refusal["text"], "--trusted-proxy 127.0.0.1 (or INDELIBLE_TRUSTED_PROXY)");
     Ok(())
 }
 
