@@ -22,11 +22,14 @@ const COLOURS: [(&str, &str); 7] = [
     ("echo", "#5f6368"),
 ];
 
-/// Draws the medians of a report.
+/// Draws the medians of a report, without those of the build that `--against` adds.
 pub(crate) fn draw(report: &Report) -> String {
-    let curves: Vec<(&str, Vec<Row>)> =
-        report.systems().into_iter().map(|system| (system, report.medians(system))).collect();
-    let rows = || curves.iter().flat_map(|(_, rows)| rows);
+    let curves: Vec<(&str, &str, Vec<Row>)> = COLOURS
+        .into_iter()
+        .filter(|(system, _)| report.systems().contains(system))
+        .map(|(system, colour)| (system, colour, report.medians(system)))
+        .collect();
+    let rows = || curves.iter().flat_map(|(.., rows)| rows);
     let (x, y) = (Axis::over(rows().map(|row| row.rate)), Axis::over(rows().map(|row| row.p50_ms)));
     let [left, top, right, bottom] = MARGIN;
     let at = |row: &Row| {
@@ -52,8 +55,7 @@ pub(crate) fn draw(report: &Report) -> String {
     }
     text(&mut svg, WIDTH / 2.0, HEIGHT - 8.0, "middle", "#333", "acknowledged writes a second");
     text(&mut svg, 8.0, top - 6.0, "start", "#333", "median, ms");
-    for (index, (system, rows)) in (1..).zip(&curves) {
-        let colour = COLOURS.iter().find(|(name, _)| name == system).map_or("black", |it| it.1);
+    for (index, (system, colour, rows)) in (1..).zip(&curves) {
         let points: Vec<String> =
             rows.iter().map(at).map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
         let _ = writeln!(
