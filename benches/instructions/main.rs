@@ -28,6 +28,9 @@ use support::Outcome;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
 
+/// The maximum number of runs of a check.
+const RUNS_MAX: usize = 3;
+
 /// The instructions per operation of one component or process.
 struct Count {
     name: String,
@@ -56,7 +59,7 @@ fn main() -> Outcome<ExitCode> {
             std::fs::write(BASELINE, count("")?.iter().map(line).collect::<String>())?;
         }
         ["--check"] => {
-            if !compare(&count("")?)? {
+            if !check(|| count(""))? {
                 return Ok(ExitCode::FAILURE);
             }
         }
@@ -65,6 +68,24 @@ fn main() -> Outcome<ExitCode> {
         _ => return Err("usage: instructions [PART | --check | --new]".into()),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns whether the lowest value of each count is within the tolerance of its baseline.
+///
+/// A pause of the machine makes timers expire, which adds instructions to one run. A regression adds
+/// them to every run.
+fn check(count: impl Fn() -> Outcome<Vec<Count>>) -> Outcome<bool> {
+    let mut lowest = count()?;
+    for run in 2..=RUNS_MAX {
+        if compare(&lowest)? {
+            return Ok(true);
+        }
+        println!("\nstarting run {run} of at most {RUNS_MAX}; the lowest counts are kept");
+        for (lowest, new) in lowest.iter_mut().zip(count()?) {
+            lowest.instructions = lowest.instructions.min(new.instructions);
+        }
+    }
+    compare(&lowest)
 }
 
 /// Prints the counts, and returns whether all are within the tolerance of their baselines.
