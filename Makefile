@@ -141,7 +141,7 @@ lint:
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features
 
-## Lints JavaScript, Python and shell (Debian: shellcheck, npm, python3-venv).
+## Lints JavaScript, Python and shell (needs Node.js 26, shellcheck and python3-venv).
 lint-scripts: tools
 	tests/lint/run
 
@@ -150,7 +150,7 @@ tools: target/venv/requirements.txt target/node/package.json
 target/venv/requirements.txt: tests/lint/requirements.txt
 	python3 -m venv $(@D) && $(@D)/bin/pip install --quiet --requirement $< && cp $< $@
 target/node/package.json: tests/lint/package.json
-	mkdir -p $(@D) && cp $< $@ && cd $(@D) && npm install --silent --ignore-scripts || \
+	mkdir -p $(@D) && cp $< $@ && cd $(@D) && npm install --loglevel error --engine-strict --ignore-scripts || \
 		{ rm -f $(CURDIR)/$@; exit 1; }
 
 ## Runs the checks that need neither the release build nor real processes.
