@@ -2,7 +2,7 @@
 # docs/containers.md describes it.
 
 # Both images need the same C library. The base image also needs bash, useradd and util-linux.
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build

@@ -19,8 +19,12 @@ jobs:
           fetch-depth: 0
       # The version is `rust-version` of Cargo.toml. A newer clippy could fail an unchanged commit.
       - run: |
-          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-          rustup default 1.95.0
+          rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt
+          rustup default 1.100.1
+      # The version is `engines.node` of tests/lint/package.json.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
@@ -28,7 +32,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # The tests make loop devices and network namespaces. The PATH of sudo has neither cargo nor
+      # The tests make loop devices and network namespaces. The PATH of sudo lacks cargo, npm and
       # micromamba.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
       # The cache is pruned and saved without root.

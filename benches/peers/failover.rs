@@ -114,7 +114,7 @@ impl Watch {
             let acknowledged = Arc::clone(&acknowledged);
             clients.spawn(async move {
                 let key = key(index);
-                for number in 0.. {
+                for number in 0..u64::MAX {
                     if session.write(&key, value(index, number, 256)).await.is_ok() {
                         acknowledged.record();
                     }
@@ -132,8 +132,7 @@ impl Watch {
     async fn acknowledgement(&self) -> Outcome<()> {
         let last = || self.acknowledged.last_us.load(Ordering::Relaxed);
         let before = last();
-        retry(async || (last() > before).then_some(()).ok_or("nothing is acknowledged".into()))
-            .await
+        retry(async || (last() > before).ok_or("nothing is acknowledged".into())).await
     }
 
     /// The longest gap since the reset.

@@ -82,7 +82,7 @@ pub(crate) async fn start(
         ours.servers.push(Server::start(command, &folder.join(node.to_string()))?);
     }
     for node in 0..layout.nodes {
-        let votes = async || ours.status(node).await?.votes.then_some(()).ok_or("no vote".into());
+        let votes = async || ours.status(node).await?.votes.ok_or("no vote".into());
         retry(votes).await?;
     }
     retry(|| ours.leader()).await?;

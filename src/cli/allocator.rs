@@ -4,8 +4,13 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
 
-use mimalloc::MiMalloc;
+use mimalloc::{MiMalloc, sys};
+
+/// How long mimalloc keeps freed memory, in milliseconds. With its default of one second, a node's
+/// peak would include all the large buffers that it has freed in that time.
+const PURGE_DELAY_MS: c_long = 25;
 
 /// The size of the smallest of sled's tables.
 const LARGE_BYTES: usize = 512 << 10;
@@ -20,6 +25,12 @@ pub struct Allocator;
 
 /// The global allocator of the program.
 pub const ALLOCATOR: Allocator = Allocator;
+
+/// Makes freed memory return to the kernel sooner, unless `MIMALLOC_PURGE_DELAY` is set.
+pub(super) fn shorten_purge_delay() {
+    // SAFETY: the function stores the value atomically, and takes no pointers.
+    unsafe { sys::mi_option_set_default(sys::mi_option_purge_delay, PURGE_DELAY_MS) }
+}
 
 // SAFETY: all blocks are those of mimalloc, which gets the caller's arguments unchanged.
 unsafe impl GlobalAlloc for Allocator {

@@ -130,7 +130,7 @@ impl Access {
     pub fn node_called(&self, name: &str) -> Option<NodeId> {
         let listed = self.members.iter().find(|(_, it)| *it == name).map(|(node, _)| *node);
         listed.or_else(|| {
-            let id = name.strip_prefix("node-")?.strip_suffix(&format!(".{}", self.cluster))?;
+            let id = name.strip_circumfix("node-", &format!(".{}", self.cluster))?;
             let node = NodeId(id.parse().ok()?);
             (self.name_of(node) == name).then_some(node)
         })

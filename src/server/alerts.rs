@@ -300,7 +300,7 @@ mod tests {
         let busy = |second: u64| Sample {
             writing_after: Some(Slot(second / 100)),
             deciding_at: Some(Slot(second)),
-            leader: Some(NodeId((second / 100) as u16)).filter(|_| second % 7 != 1),
+            leader: (second % 7 != 1).then_some(NodeId((second / 100) as u16)),
             unlinked: vec![NodeId((second / 5) as u16)],
             repairs: 0,
         };

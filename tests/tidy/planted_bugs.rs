@@ -107,10 +107,9 @@ fn entry_errors(bugs: &[Bug], code: &str) -> Vec<String> {
             format!("its seed must be below {SEEDS}")
         } else if bug.test.is_some() && (bug.seed.is_some() || bug.wal) {
             "a bug with a test has neither `seed` nor `wal`".to_owned()
-        } else if let Some(count) = tests.filter(|count| *count != 1) {
-            format!("{count} functions in src have the name of its test")
         } else {
-            return None;
+            let count = tests.filter(|count| *count != 1)?;
+            format!("{count} functions in src have the name of its test")
         };
         Some(format!("{}: {why}", bug.name))
     };

@@ -108,6 +108,6 @@ fn complete(operation: &mut Operation, has_tokens: bool) {
         operation
             .parameters
             .get_or_insert_default()
-            .push(name.schema(Some(String::schema())).build());
+            .push(name.schema(Some(String::schema())).build().into());
     }
 }

@@ -252,7 +252,7 @@ impl<'o> Live<'o> {
 
     /// Executes the action of a button pressed on the page.
     async fn on_press(&mut self, press: Press) -> Result<(), Error> {
-        let node = |id: u16| Some(NodeId(id)).filter(|_| id < NODES);
+        let node = |id: u16| (id < NODES).then_some(NodeId(id));
         let all = harness::replicas(&self.cluster);
         self.has_missed_leader = false;
         match press {

@@ -125,7 +125,7 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
     let written = page.map_or(Ok(()), |page| page.write("Replay of a master script", journal));
     if let signal @ 1.. = last_signal.load(Ordering::SeqCst) {
         if let Err(failure) = written {
-            failure.report();
+            let _ = failure.report();
         }
         // A shell stops its loop or script only if the child has died of the signal.
         return Err(die_of(signal as i32));

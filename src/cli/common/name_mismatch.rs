@@ -27,7 +27,7 @@ pub(super) fn advice(message: &str) -> Option<String> {
     let service = match service {
         "" => table::DEFAULT,
         // Any other difference, such as the cluster ID, cannot be fixed with these flags.
-        _ => table::named(service.strip_prefix(" with the `")?.strip_suffix("` service")?)?,
+        _ => table::named(service.strip_circumfix(" with the `", "` service")?)?,
     };
     let name = quote_os(name);
     Some(format!("To use that cluster, pass --cluster-name {name} --service {}", service.name))

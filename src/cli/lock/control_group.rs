@@ -25,7 +25,7 @@ pub(super) fn outside(processes: &[Process]) -> BTreeSet<Id> {
 /// Returns the list of a process's control groups, which is empty if it cannot be read.
 fn read(process: impl std::fmt::Display) -> String {
     let list = std::fs::read(format!("/proc/{process}/cgroup")).unwrap_or_default();
-    String::from_utf8_lossy(&list).into_owned()
+    String::from_utf8_lossy_owned(list)
 }
 
 /// Compares two lists from [`read`].

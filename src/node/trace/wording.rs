@@ -25,7 +25,7 @@ pub(crate) fn step_down_reason(stored: &str) -> String {
 /// `NAME: TEXT` or `NAME joins`, so it never equals a label.
 pub(crate) fn command_label(stored: &str) -> String {
     let number_between = |prefix: &str, suffix: &str| -> Option<u64> {
-        stored.strip_prefix(prefix)?.strip_suffix(suffix)?.parse().ok()
+        stored.strip_circumfix(prefix, suffix)?.parse().ok()
     };
     if let Some(version) = number_between("version ", " of the service begins") {
         return format!("activate service version {version}");

@@ -29,7 +29,7 @@ fn socket_name() -> Option<OsString> {
 /// Notifies systemd when the node is ready, when its role or view changes, and when it stops.
 pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infallible {
     if !is_enabled() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     let mut stats = meter.subscribe();
     let mut reported = None;

@@ -15,7 +15,7 @@ pub(crate) struct Mount<'t> {
 
 /// Returns the text of `/proc/self/mountinfo`.
 pub(crate) fn table() -> Option<String> {
-    Some(String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").ok()?).into_owned())
+    Some(String::from_utf8_lossy_owned(std::fs::read("/proc/self/mountinfo").ok()?))
 }
 
 /// Returns the longest part of a path that exists, without symbolic links.

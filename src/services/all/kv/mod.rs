@@ -49,8 +49,7 @@ pub enum ValueType {
 impl KeyValue {
     pub(crate) fn new(slot: Slot, Event { topic, data, .. }: Event) -> KeyValue {
         // Every client writes UTF-8, but the nodes do not enforce it.
-        let value = String::from_utf8(data.bytes.into())
-            .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+        let value = String::from_utf8_lossy_owned(data.bytes.into());
         KeyValue { key: topic, value, is_json: data.is_json, slot }
     }
 }
