@@ -48,8 +48,10 @@ pub enum ValueType {
 
 impl KeyValue {
     pub(crate) fn new(slot: Slot, Event { topic, data, .. }: Event) -> KeyValue {
-        // Every client writes UTF-8, but the nodes do not enforce it.
-        let value = String::from_utf8_lossy_owned(data.bytes.into());
+        // Every client writes UTF-8, but the nodes do not enforce it. The strict check is many
+        // times faster than the lossy one.
+        let value =
+            String::from_utf8(data.bytes.into()).unwrap_or_else(|error| error.into_utf8_lossy());
         KeyValue { key: topic, value, is_json: data.is_json, slot }
     }
 }
