@@ -58,8 +58,9 @@ pub(super) struct Checks {
     /// The highest watermark that was claimed in each ballot.
     watermarks: BTreeMap<Ballot, Slot>,
     /// For each unanswered read: the number of slots that were decided anywhere when the read
-    /// arrived. Clients repeat reads under the same id, so one id may have several numbers.
-    asked: BTreeMap<(NodeId, u64), VecDeque<Slot>>,
+    /// arrived. Clients repeat reads under the same id, so one id may have several numbers. A
+    /// replaced store that still runs answers its own copies, so reads are tracked per store.
+    asked: BTreeMap<(Store, u64), VecDeque<Slot>>,
     /// The number of times that a node trimmed its log below its own snapshot.
     pub(super) trims: u64,
     pub(super) installs: u64,
@@ -144,7 +145,7 @@ impl Checks {
     /// slots are then compared again from the start.
     pub(super) fn on_restart(&mut self, node: NodeId, disk: &Disk, recovered: &AcceptorState) {
         self.compared.remove(&disk.store());
-        self.asked.retain(|(asked, _), _| *asked != node);
+        self.asked.retain(|(asked, _), _| *asked != disk.store());
         demand(node, disk.inspect(|image| invariants::a3(image, recovered)));
     }
 
@@ -301,16 +302,17 @@ impl Checks {
         );
     }
 
-    pub(super) fn on_read(&mut self, node: NodeId, id: u64) {
+    pub(super) fn on_read(&mut self, store: Store, id: u64) {
         let decided = Slot(self.decided());
-        self.asked.entry((node, id)).or_default().push_back(decided);
+        self.asked.entry((store, id)).or_default().push_back(decided);
     }
 
     /// Checks that the answer to a read includes all slots known to be decided, at any node, when
     /// the read arrived. This check is stronger than linearizability, which covers only decisions
     /// that a client has seen.
-    pub(super) fn check_read(&mut self, node: NodeId, id: u64, applied: Slot) {
-        let asked = self.asked.get_mut(&(node, id));
+    pub(super) fn check_read(&mut self, store: Store, id: u64, applied: Slot) {
+        let (node, _) = store;
+        let asked = self.asked.get_mut(&(store, id));
         let Some(decided) = asked.and_then(VecDeque::pop_front) else { return };
         assert!(
             decided <= applied,
@@ -373,17 +375,37 @@ pub(super) fn demand(node: NodeId, verdict: Result<(), Broken>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::Incarnation;
+
+    const OLD: Store = (NodeId(0), Incarnation(1));
+    const NEW: Store = (NodeId(0), Incarnation(2));
 
     /// A read is sent twice. Fails if the first answer is compared with the slots decided when the
     /// second copy arrived, or if the second answer is not checked.
     #[test]
     fn each_copy_of_a_question_has_a_time_of_its_own() {
         let mut checks = Checks::new(&Scenario::calm(3, 64));
-        checks.on_read(NodeId(0), 7);
+        checks.on_read(OLD, 7);
         checks.decided.insert(Slot(0), Command::Noop);
-        checks.on_read(NodeId(0), 7);
-        checks.check_read(NodeId(0), 7, Slot(0));
-        let second = || checks.check_read(NodeId(0), 7, Slot(0));
+        checks.on_read(OLD, 7);
+        checks.check_read(OLD, 7, Slot(0));
+        let second = || checks.check_read(OLD, 7, Slot(0));
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(second)).is_err());
+    }
+
+    /// A read reaches a new store, and later its predecessor, which answers first. Fails if either
+    /// answer is compared with the slots decided when the other store's copy arrived.
+    #[test]
+    fn a_replaced_store_and_its_successor_answer_their_own_copies_of_a_read() {
+        let answer = |old: Slot, new: Slot| {
+            let mut checks = Checks::new(&Scenario::calm(3, 64));
+            checks.on_read(NEW, 7);
+            checks.decided.insert(Slot(0), Command::Noop);
+            checks.on_read(OLD, 7);
+            checks.check_read(OLD, 7, old);
+            checks.check_read(NEW, 7, new);
+        };
+        answer(Slot(1), Slot(0));
+        assert!(std::panic::catch_unwind(|| answer(Slot(0), Slot(1))).is_err(), "a stale read");
     }
 }
