@@ -15,7 +15,19 @@ pub(super) fn tests() -> Vec<Trial> {
         test("web::gateway::a_hidden_author_leaves_every_page", hidden_author),
         test("web::gateway::a_vote_and_a_block_outlast_a_sign_out", signed_out),
         test("web::gateway::user_with_a_long_login_can_post", long_login),
+        test("web::gateway::a_room_without_moderation_names_the_setting", not_enabled),
     ]
+}
+
+/// Fails if the response names only the flag, which users of Compose and systemd do not set.
+async fn not_enabled() -> Result<(), Failed> {
+    let cluster = running(Cluster::with_all_services).await?;
+    let web = Web::of(&[&cluster], "")?;
+    let mut ann = member(&web, "ann").await?;
+    let response = ann.call(json!({ "moderate": "open-sesame" }), "you").await?;
+    assert_eq!(response["moderator"], false);
+    assert_says(&response["sorry"], "--moderator-secret (or INDELIBLE_MODERATOR_SECRET)");
+    Ok(())
 }
 
 /// Fails if a look-alike passes, if a browser votes twice or takes a sixth name, if it escapes by
