@@ -10,6 +10,7 @@ mod process;
 mod random_scripts;
 mod replay;
 mod suspended;
+mod time_bombs;
 
 use libtest_mimic::Trial;
 
@@ -25,6 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         random_scripts::tests(),
         replay::tests(),
         suspended::tests(),
+        time_bombs::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

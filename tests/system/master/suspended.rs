@@ -97,7 +97,7 @@ pub(super) fn tests() -> Vec<Trial> {
 }
 
 /// Returns the master and its children, if they have this argument.
-fn processes(master: Process, argument: &str) -> Vec<Process> {
+pub(super) fn processes(master: Process, argument: &str) -> Vec<Process> {
     let family = master.descendants().into_iter().chain([master]);
     family.filter(|process| process.arguments().iter().any(|word| word == argument)).collect()
 }
@@ -123,7 +123,7 @@ fn run(script: &Script, argument: &str) -> Result<(), Failed> {
 }
 
 /// Returns the output of the commands since the last call.
-fn read_output(master: &mut Master) -> Result<String, Failed> {
+pub(super) fn read_output(master: &mut Master) -> Result<String, Failed> {
     master.say(&format!("printText {MARKER}"))?;
     let mut output = String::new();
     loop {

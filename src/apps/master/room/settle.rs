@@ -65,8 +65,6 @@ pub(super) enum Goal {
     Delivered,
     /// Nothing more happens without a command.
     Quiet,
-    /// The same, and the leader has filled the slots that it has skipped.
-    Filled,
 }
 
 /// The clients whose messages may be unanswered.
@@ -140,15 +138,34 @@ impl Room {
     /// Waits until the cluster has settled, lets the servers notice a stall or a partition, and
     /// fills the skipped slots.
     pub(super) async fn all_clear(&mut self) -> Result<(), Error> {
-        self.settle(Goal::Filled).await?;
+        self.settle(Goal::Quiet).await?;
         if self.must_step_down() {
             self.depose_leader().await?;
-            self.settle(Goal::Filled).await?;
+            self.settle(Goal::Quiet).await?;
         }
+        self.fill_skipped_slots().await?;
         if self.disks.is_some() {
             self.persist_working().await?;
         }
         self.check_servers().await
+    }
+
+    /// Makes a healthy leader fill the slots that it has skipped.
+    ///
+    /// The cluster must have settled. The leader fills the slots in a new ballot, whose Prepare
+    /// could otherwise set off a time bomb before the Accept of an earlier message does.
+    async fn fill_skipped_slots(&mut self) -> Result<(), Error> {
+        // A skip that exceeds the leader's window delays later skips, which need another ballot.
+        while let Some(leader) = self.healthy_leader()
+            && self.status(leader).await?.is_some_and(|status| !status.holes.is_empty())
+        {
+            if self.has_armed_leader() {
+                self.persist_working().await?;
+            }
+            self.order(leader, Order::Heal).await?;
+            self.settle(Goal::Quiet).await?;
+        }
+        Ok(())
     }
 
     /// Prepares for a message that may meet an impaired leader, or set off a time bomb.
@@ -305,7 +322,7 @@ impl Room {
         true
     }
 
-    /// Takes one look at the servers, and sends the orders that they need to settle.
+    /// Takes one look at the servers, and orders an election if they need a leader.
     async fn poll_servers(
         &mut self,
         goal: Goal,
@@ -326,11 +343,6 @@ impl Room {
                 return Ok(Progress::Waiting(Awaited::Cluster(
                     "the leader's proposals to be decided",
                 )));
-            }
-            // The leader fills holes in a new ballot, whose promise a stalled disk would block.
-            if goal == Goal::Filled && !leader.holes.is_empty() && self.healthy_leader().is_some() {
-                self.order(leader.node, Order::Heal).await?;
-                return Ok(Progress::Waiting(Awaited::Cluster("the skipped slots to be filled")));
             }
             decided = leader.decided;
         }
