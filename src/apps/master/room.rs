@@ -293,6 +293,8 @@ impl Room {
         let Some(leader) = self.leadership.leader() else { return Ok(Outcome::Ignored(NO_LEADER)) };
         self.doomed.insert(leader);
         if fuse > 0 {
+            // An armed leader has no successor, so this takes the turn back.
+            self.appoint_successor().await?;
             self.order_once(leader, Order::Bomb(fuse)).await?;
             return Ok(Outcome::Ordered(leader));
         }

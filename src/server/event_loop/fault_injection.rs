@@ -27,7 +27,7 @@ impl EventLoop {
             }
             Order::Heal if self.is_leader() => self.batcher.add_urgent(Event::Heal),
             Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
-            Order::Turn(_) | Order::StepDown | Order::Persist => (),
+            Order::Turn(_) | Order::StepDown | Order::Persist | Order::Drain(_) => (),
         }
         self.defer(move |this| {
             // A send error means that the requester is gone.
@@ -38,7 +38,7 @@ impl EventLoop {
     /// Completes an order. Refuses a crash or a skip unless this node leads.
     fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
         match order {
-            Order::Heal => Ok(()),
+            Order::Heal | Order::Drain(_) => Ok(()),
             Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => Err(self.not_leader()),
             Order::Skip(_) => Ok(()),
             Order::Lose { to, percent } => {

@@ -96,6 +96,14 @@ impl Peers {
         Inbound { peers: Arc::clone(self), from, outgoing, incoming }
     }
 
+    /// Waits until the incoming connection from a node has been read to its end.
+    pub(crate) async fn drain(&self, from: NodeId) {
+        let incoming = self.all().get(&from).map(|peer| Arc::clone(&peer.incoming));
+        if let Some(incoming) = incoming {
+            incoming.drained().await;
+        }
+    }
+
     /// Returns all outgoing connections if they changed after version `seen`, and updates `seen`.
     pub(crate) fn changed_since(&self, seen: &mut u64) -> Option<Vec<(NodeId, Outgoing)>> {
         let changes = self.changes.load(Ordering::Acquire);

@@ -8,18 +8,21 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 use super::suspended::{processes, read_output};
 use crate::support::master::Master;
-use crate::support::processes::Process;
+use crate::support::processes::{Process, survivors};
 use crate::support::{TIMEOUT, data};
 
 /// The time for which a process is delayed. It outlasts an election timeout and an election.
 const DELAY: Duration = Duration::from_millis(1500);
 
 pub(super) fn tests() -> Vec<Trial> {
-    vec![Trial::test("master::time_bombs::all_clear_waits_for_a_slow_client", slow_client)]
+    vec![
+        Trial::test("master::time_bombs::all_clear_waits_for_a_slow_client", slow_client),
+        Trial::test("master::time_bombs::election_waits_for_a_slow_server", slow_server),
+    ]
 }
 
 /// A cluster of five servers whose leader, server 1, is about to send its last Accept to server 0.
@@ -75,5 +78,25 @@ fn slow_client() -> Result<(), Failed> {
     cluster.master.say("allClear")?;
     sleep(DELAY);
     cluster.let_client_connect()?;
+    cluster.check_message_is_in_slot_1()
+}
+
+/// Fails if the next leader campaigns before a server has read the last Accept.
+fn slow_server() -> Result<(), Failed> {
+    let data = data()?;
+    let mut cluster = ArmedCluster::start(data.path())?;
+    let leader = find(&cluster.master, "--id=1")?;
+    let voter = find(&cluster.master, "--id=0")?;
+    voter.signal(Signal::STOP);
+    // The successor sends pre-votes while the leader is silent. Its connection to the voter thus
+    // becomes readable before the leader's, and the voter reads it first.
+    leader.signal(Signal::STOP);
+    sleep(DELAY);
+    leader.signal(Signal::CONT);
+    cluster.let_client_connect()?;
+    assert_eq!(survivors(&[leader], TIMEOUT), []);
+    cluster.master.say("allClear")?;
+    sleep(DELAY);
+    voter.signal(Signal::CONT);
     cluster.check_message_is_in_slot_1()
 }

@@ -4,6 +4,9 @@
 //! server by ID that belongs to a *working majority*: one whose servers run, reach each other, and
 //! have no stalled disk. That server campaigns as soon as the leader's connection closes.
 //!
+//! A time bomb kills the leader while its last messages are in flight. The turn is then given only
+//! after the servers have read those messages, because a Prepare could overtake them.
+//!
 //! A stall or a partition closes no connection. The leader keeps its role and takes messages, until
 //! `allClear` makes it step down.
 
@@ -109,7 +112,10 @@ impl Room {
                 }
                 Some(_) if self.healthy_leader().is_some() => (),
                 // The server has exited, or cannot finish its campaign.
-                Some(_) | None => self.depose_leader().await?,
+                Some(_) | None => {
+                    self.depose_leader().await?;
+                    self.drain_if_exited(leader).await?;
+                }
             }
         }
         let Some(voters) = self.working_majority() else { return Ok(None) };
@@ -124,9 +130,20 @@ impl Room {
         Ok(None)
     }
 
-    /// Gives the turn to the server that should follow a healthy leader.
+    /// Waits until the working servers have read the last messages of a server that has exited.
+    async fn drain_if_exited(&mut self, sender: NodeId) -> Result<(), Error> {
+        if self.cluster.is_alive(sender) {
+            return Ok(());
+        }
+        for node in self.working_sides().concat() {
+            self.order(node, Order::Drain(sender)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the turn to the server that should follow a healthy leader without a time bomb.
     pub(super) async fn appoint_successor(&mut self) -> Result<(), Error> {
-        let after = self.healthy_leader();
+        let after = self.healthy_leader().filter(|_| !self.has_armed_leader());
         let mut voters = self.working_majority().unwrap_or_default();
         voters.retain(|node| Some(*node) != after);
         // After an impaired leader, the order of the waiting messages must be prepared first.

@@ -181,7 +181,7 @@ impl Room {
         Ok(())
     }
 
-    fn has_armed_leader(&self) -> bool {
+    pub(super) fn has_armed_leader(&self) -> bool {
         self.leadership.leader().is_some_and(|leader| self.doomed.contains(&leader))
     }
 
