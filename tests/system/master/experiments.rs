@@ -114,7 +114,7 @@ fn reported_refusal() -> Result<(), Failed> {
         "{TRACKED}ignoreFsync 2\nsendMessage 0 b\ncutPower 2\nrestartServer 2\nallClear\nallClear"
     );
     let master = Master::start_with(data.path(), &["--log", "info"])?;
-    let finished = master.finish(script.as_bytes(), TIMEOUT)?;
+    let finished = master.finish(script.as_bytes(), TIMEOUT)?.without_wait_reports();
     check_failure(&finished, 0, &["server 2 exited because its disk had ignored fsync"]);
     Ok(())
 }

@@ -360,7 +360,7 @@ fn ignored_lines() -> Result<(), Failed> {
                   allClear\nprintChatLog 0\n";
     let quiet = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?.cleanly()?;
     let verbose = Master::start_with(data.path(), &["--log", "info"])?;
-    let verbose = verbose.finish(script.as_bytes(), TIMEOUT)?;
+    let verbose = verbose.finish(script.as_bytes(), TIMEOUT)?.without_wait_reports();
     assert_eq!([&*quiet.output, &*verbose.output], [b"0 0: hello\n"; 2]);
     let errors = String::from_utf8_lossy(&verbose.errors);
     let reasons = ["line 2: ignoring \"crashserver 0\"", "no server 7", "is already running"];

@@ -129,6 +129,13 @@ impl Master {
 }
 
 impl Finished {
+    /// Removes the reports of long waits, which `--log info` prints only on a busy machine.
+    pub(crate) fn without_wait_reports(self) -> Finished {
+        let errors = String::from_utf8_lossy(&self.errors);
+        let kept = errors.split_inclusive('\n').filter(|line| !line.contains("still waiting for"));
+        Finished { errors: kept.collect::<String>().into_bytes(), ..self }
+    }
+
     /// Checks that standard error is empty, that the exit status is 0, and that no process remains.
     pub(crate) fn cleanly(self) -> Result<Finished, Failed> {
         if !self.errors.is_empty() {
