@@ -293,7 +293,7 @@ impl Room {
         let Some(leader) = self.leadership.leader() else { return Ok(Outcome::Ignored(NO_LEADER)) };
         self.doomed.insert(leader);
         if fuse > 0 {
-            // An armed leader has no successor, so this takes the turn back.
+            // An armed leader must have no successor, so this revokes the earlier appointment.
             self.appoint_successor().await?;
             self.order_once(leader, Order::Bomb(fuse)).await?;
             return Ok(Outcome::Ordered(leader));

@@ -143,7 +143,9 @@ impl Room {
 
     /// Gives the turn to the server that should follow a healthy leader without a time bomb.
     pub(super) async fn appoint_successor(&mut self) -> Result<(), Error> {
-        let after = self.healthy_leader().filter(|_| !self.has_armed_leader());
+        // A successor campaigns as soon as the leader exits, so its Prepare could overtake the
+        // messages that set off the bomb. `poll_leader` starts that election instead.
+        let after = if self.has_armed_leader() { None } else { self.healthy_leader() };
         let mut voters = self.working_majority().unwrap_or_default();
         voters.retain(|node| Some(*node) != after);
         // After an impaired leader, the order of the waiting messages must be prepared first.
