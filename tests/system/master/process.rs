@@ -19,7 +19,7 @@ use crate::support::{PROGRAM, Run, TIMEOUT, block_on, data, entries, indelible, 
 type Body = fn() -> Result<(), Failed>;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let all: [(&str, Body); 18] = [
+    let all: [(&str, Body); 19] = [
         ("a_stopped_follower_does_not_stop_the_room", stopped_servers),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
         ("a_master_that_nobody_reads_ends", nobody_reads),
@@ -31,6 +31,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ("runs_share_no_parent_in_the_temporary_directory", shared_temporary),
         ("kept_folders_are_kept", retained_folders),
         ("a_bomb_of_zero_has_gone_off_when_the_next_command_comes", bomb_of_zero),
+        ("all_clear_fills_a_skip_behind_a_full_window", skip_behind_full_window),
         ("the_command_is_plain_words", plain_words),
         ("a_large_room_starts", large_room),
         ("a_script_runs_however_it_was_saved", saved),
@@ -69,6 +70,16 @@ fn large_room() -> Result<(), Failed> {
     let script = format!("start {servers} 25\nsendMessage 24 hello\nallClear\nprintChatLog 0\n");
     let finished = Master::start(data.path())?.finish(script.as_bytes(), LONGER)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 24: hello\n");
+    Ok(())
+}
+
+/// Fails if `allClear` fills only the first skip, so that the second dies with the leader.
+fn skip_behind_full_window() -> Result<(), Failed> {
+    let data = data()?;
+    let script = "start 3 1\nskipSlots 4096\nskipSlots 2\nallClear\ncrashServer 0\n\
+                  sendMessage 0 hello\nallClear\nprintChatLog 0\n";
+    let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?.cleanly()?;
+    assert_eq!(String::from_utf8_lossy(&finished.output), "4098 0: hello\n");
     Ok(())
 }
 

@@ -155,7 +155,7 @@ impl Room {
     /// The cluster must have settled. The leader fills the slots in a new ballot, whose Prepare
     /// could otherwise set off a time bomb before the Accept of an earlier message does.
     async fn fill_skipped_slots(&mut self) -> Result<(), Error> {
-        // A skip that exceeds the leader's window delays later skips, which need another ballot.
+        // A skip that fills the leader's window delays later skips, which need another ballot.
         while let Some(leader) = self.healthy_leader()
             && self.status(leader).await?.is_some_and(|status| !status.holes.is_empty())
         {
