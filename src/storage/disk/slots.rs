@@ -47,6 +47,15 @@ impl Slots {
             .create(true)
             .truncate(false)
             .open(path)?;
+        Slots::of(file)
+    }
+
+    /// Returns the content of the file, which may be on a read-only disk.
+    pub(crate) fn read(path: &Path) -> io::Result<Found> {
+        Slots::of(File::open(path)?).map(|(_, found)| found)
+    }
+
+    fn of(file: File) -> io::Result<(Slots, Found)> {
         let slots = [read(&file, 0)?, read(&file, SLOT_DISTANCE)?];
         // A power cut tears only the slot being written. The other has the last completed write.
         let whole = slots.iter().filter_map(parse).max_by_key(|(age, _)| *age);

@@ -1,7 +1,7 @@
 //! Functions that sync files and folders, and replace small files atomically.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use rustix::fs::Advice;
@@ -44,16 +44,6 @@ pub fn drop_cache(path: &Path) -> io::Result<()> {
     // The kernel drops only clean pages, so the writes of a killed process must be synced first.
     file.sync_all()?;
     Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
-}
-
-/// Reads a whole file, only to detect disk errors.
-///
-/// # Errors
-///
-/// If any part of the file cannot be read.
-pub fn read_through(path: &Path) -> io::Result<()> {
-    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
-    io::copy(&mut file, &mut io::sink()).map(|_| ())
 }
 
 /// Syncs a temporary file and renames it to `path`, which must not exist.

@@ -93,14 +93,20 @@ pub(super) fn write_zeros(file: &dyn TailFile, bytes: Range<usize>) -> io::Resul
 }
 
 /// The folder of a store.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct OsDevice {
     tail: PathBuf,
+    is_read_only: bool,
 }
 
 impl OsDevice {
     pub(super) fn new(store: &Path) -> OsDevice {
-        OsDevice { tail: store.join("tail") }
+        OsDevice { tail: store.join("tail"), is_read_only: false }
+    }
+
+    /// A device that reads the tail without a sync, which a read-only disk would refuse.
+    pub(super) fn read_only(store: &Path) -> OsDevice {
+        OsDevice { is_read_only: true, ..OsDevice::new(store) }
     }
 
     /// Creates the tail file with many short syncs. Short syncs take longer in total than one long
@@ -148,6 +154,9 @@ impl Device for OsDevice {
     }
 
     fn read_tail(&self) -> io::Result<Vec<u8>> {
+        if self.is_read_only {
+            return fs::read(&self.tail);
+        }
         // A killed process may have left a record that is not synced, and a failed sync one that
         // only the page cache has. The node relies on each record read here, so it must be durable.
         sync::drop_cache(&self.tail)?;

@@ -130,7 +130,9 @@ impl Error {
         let symptom = format!("{}: the store is corrupted: {what}", path.display());
         let advice = format!(
             "To recover, move the store directory aside (do not delete it) and run `{PROGRAM} \
-             replace ID {CLUSTER_FLAGS} --store DIR`"
+             replace ID {CLUSTER_FLAGS} --store DIR`. If a majority of the members cannot start, \
+             save their data with `{PROGRAM} backup --from-store DIR --accept-loss --to FILE` \
+             instead, and restore it as a new cluster"
         );
         Advised { symptom, advice }
     }

@@ -1,10 +1,10 @@
 //! The high-water file: a lower bound on the content of the log, stored outside the log.
 //!
-//! When sled finds damage in its file, it panics or silently drops the newest values. A log that
-//! ends below its high-water mark has therefore lost acknowledged data. The file is written *after*
-//! the commit that it covers, so the mark is never ahead of the log. The file is written before a
-//! promise is sent, when the node is idle, at a clean stop, and every second. Only peers can detect
-//! the loss of the last second's data, or a store that was rolled back together with this file.
+//! Damage at the end of the log looks like a torn write, but a log that ends below its high-water
+//! mark has lost acknowledged data. The file is written *after* the commit that it covers, so the
+//! mark is never ahead of the log. The file is written at a start, before a promise is sent, when
+//! the node is idle, at a clean stop, and every second. Only peers can detect the loss of the last
+//! second's data, or a store that was rolled back together with this file.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -35,26 +35,12 @@ impl HighWater {
     /// Opens the file. An empty file counts as damaged.
     pub(super) fn open(path: &Path) -> Result<HighWater, Error> {
         let (slots, found) = Slots::open(path).map_err(|error| Error::io(path, error))?;
-        let written = match found {
-            // A finished store has a mark, and a power cut tears at most one slot. So both cases
-            // are damage, and a default mark would hide any loss in the log.
-            Found::Nothing => {
-                return Err(Error::damaged(
-                    path,
-                    "the file is blank (expected the log's end position)",
-                ));
-            }
-            Found::Value(value) => {
-                codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()))?
-            }
-            Found::Damaged => {
-                return Err(Error::damaged(
-                    path,
-                    "cannot read the log's end position from this file",
-                ));
-            }
-        };
-        Ok(HighWater { slots, written, at: Instant::now() })
+        Ok(HighWater { slots, written: decode(found, path)?, at: Instant::now() })
+    }
+
+    /// Reads the mark without opening the file for writing.
+    pub(super) fn read(path: &Path) -> Result<Mark, Error> {
+        decode(Slots::read(path).map_err(|error| Error::io(path, error))?, path)
     }
 
     pub(super) fn written(&self) -> Mark {
@@ -77,4 +63,17 @@ impl HighWater {
         self.at = Instant::now();
         Ok(())
     }
+}
+
+fn decode(found: Found, path: &Path) -> Result<Mark, Error> {
+    let what = match found {
+        Found::Value(value) => {
+            return codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()));
+        }
+        // A finished store has a mark, and a power cut tears at most one slot. So both cases are
+        // damage, and a default mark would hide any loss in the log.
+        Found::Nothing => "the file is blank (expected the log's end position)",
+        Found::Damaged => "cannot read the log's end position from this file",
+    };
+    Err(Error::damaged(path, what))
 }

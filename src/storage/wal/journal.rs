@@ -136,6 +136,17 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
 }
 
 impl<V> LoadedLog<V> {
+    /// Checks that a crash explains the `torn` values of an incomplete commit.
+    pub(super) fn check_torn(&self, torn: &Range<u64>) -> Result<(), Error> {
+        // Only a crash with `--commit sled` tears a commit, and then there is no signpost. A record
+        // of the tail holds a whole commit under one checksum.
+        if !torn.is_empty() && self.last.is_some() {
+            let what = "found an incomplete commit in the write-ahead log";
+            return Err(Error::damaged(self.device.tail_path(), what));
+        }
+        Ok(())
+    }
+
     /// Opens the log for writing. Deletes the `torn` values of an incomplete commit, and the values
     /// that an interrupted trim has `left` behind.
     pub(super) fn open(
@@ -146,11 +157,6 @@ impl<V> LoadedLog<V> {
     ) -> Result<Journal, Error> {
         let LoadedLog { device, fingerprint, mut in_tail, fills, last, ignored, .. } = self;
         let path = device.tail_path();
-        // Only a crash with `--commit sled` tears a commit, and then there is no signpost. A record
-        // of the tail holds a whole commit under one checksum.
-        if !torn.is_empty() && last.is_some() {
-            return Err(Error::damaged(path, "found an incomplete commit in the write-ahead log"));
-        }
         let sled = Arc::<dyn Sled>::from(sled);
         let worker = device.start_worker(Arc::clone(&sled));
         let mut sled = Checkpointer::new(sled, worker.map_err(|error| Error::io(path, error))?);

@@ -283,6 +283,21 @@ fn next_whole<V: AsRef<[u8]>>(rest: &[(u64, V)], from: u64, fingerprint: u32) ->
     })
 }
 
+/// Decodes the complete groups among these values, each with the number after its last value.
+pub(super) fn complete_groups<V: AsRef<[u8]>>(
+    mut values: &[(u64, V)],
+    fingerprint: u32,
+) -> Vec<(Group, u64)> {
+    let mut groups = Vec::new();
+    while let Some((number, _)) = values.first() {
+        let found = read_group(values, *number, fingerprint).ok().flatten();
+        let length = found.as_ref().map_or(1, |(_, length)| *length);
+        groups.extend(found.map(|(group, _)| (group, number + length)));
+        values = &values[length as usize..];
+    }
+    groups
+}
+
 pub(crate) fn replay(records: &[(u64, Record)]) -> AcceptorState {
     AcceptorState::replay(records.iter().map(|(_, record)| record.clone()))
 }
@@ -335,7 +350,7 @@ pub(super) fn read_group<V: AsRef<[u8]>>(
     }
 }
 
-fn to_fault(number: u64, invalid: &ValueError) -> Fault {
+pub(super) fn to_fault(number: u64, invalid: &ValueError) -> Fault {
     let what = match invalid {
         ValueError::Version(found) => return Fault::Newer(*found),
         ValueError::Checksum => "has an invalid checksum".to_owned(),

@@ -15,12 +15,11 @@
 //!   that, and [`sled_repair::shrink`] rewrites a file that is already too large.
 //! - sled refuses an intact log because of leftover, stray or damaged files that hold no records.
 //!   [`sled_repair`] moves those out of the way first.
-//! - On damage, sled panics or drops the newest values. After `Corruption` or an unexplained panic,
-//!   the log counts as *damaged*, never as *empty*. The high-water file reveals dropped values.
-//!   sled also panics on system errors such as too little memory; these are not reported as damage
-//!   ([`external_cause`]).
-//! - sled treats an unreadable segment as torn, and overwrites it. The file is therefore read once
-//!   before sled opens it, and a disk error stops the start.
+//! - On damage, sled may panic. After `Corruption` or an unexplained panic, the file counts as
+//!   *damaged*, never as *empty*. sled also panics on system errors such as too little memory; these
+//!   are not reported as damage ([`external_cause`]).
+//! - sled treats a damaged or unreadable block as a torn end, and overwrites everything after it.
+//!   A store therefore reads the file with `sled_file` first, and lets sled open only an intact one.
 //! - sled hangs if it cannot start threads. Opening therefore first starts a test thread.
 //! - The background thread of sled would sync by itself and only log a failure.
 //!   `flush_every_ms(None)` disables that thread. One thread uses the store, without transactions,
@@ -36,6 +35,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use bytes::Bytes;
 
 use super::device::{BLOCK_BYTES, Sled};
 use super::error::Error;
@@ -105,21 +106,18 @@ fn explain(folder: &Path, text: &str) -> String {
 }
 
 impl SledLog {
-    /// Opens the log in `folder`, or creates it. The caller must hold the lock of the store.
+    /// Opens the log in `folder`, or creates it. The caller must hold the lock of the store, and
+    /// must know that the file is intact.
     pub(super) fn open(folder: &Path) -> Result<SledLog, Error> {
         let io = |error| Error::io(folder, error);
         fs::create_dir_all(folder).map_err(io)?;
         sled_repair::remove_leftovers(folder)?;
-        sled_repair::check_blobs(folder)?;
+        sled_repair::set_aside_stray_blobs(folder)?;
         let path = folder.join("db");
         let mut options = mode::options();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
-        // After a failed sync, the page cache may show values that the disk does not have.
-        drop_caches(folder)?;
         sled_repair::set_aside_unusable(folder)?;
-        // sled would take an unreadable segment for a torn one, and overwrite it.
-        sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
         // sled hangs if it cannot start a thread, so that error must show here.
         std::thread::Builder::new().spawn(|| ()).map_err(io)?;
         // sled writes while it opens, so the hook must know the file by then.
@@ -191,24 +189,40 @@ impl SledLog {
     }
 
     /// All values with their numbers, ascending.
+    #[cfg(test)]
     pub(super) fn values(&self) -> Result<Vec<(u64, sled::IVec)>, Error> {
-        let read = || {
-            let pairs = self.db.iter().filter_map(|pair| match pair {
-                Ok((key, value)) => {
-                    // Up to release 0.10.0, the padding is in this tree, with a shorter key.
-                    let number = <[u8; 8]>::try_from(&key[..]).ok()?;
-                    Some(Ok((u64::from_be_bytes(number), value)))
+        self.iter().collect()
+    }
+
+    /// Whether sled holds exactly these values. Reads every page of the log's tree.
+    pub(super) fn holds(&self, values: &[(u64, Bytes)]) -> Result<bool, Error> {
+        let compare = || {
+            let mut expected = values.iter();
+            for held in self.iter() {
+                let (number, value) = held?;
+                if expected.next().is_none_or(|(at, bytes)| *at != number || *bytes != *value) {
+                    return Ok(false);
                 }
-                Err(error) => Some(Err(self.error(error))),
-            });
-            pairs.collect()
+            }
+            Ok(expected.next().is_none())
         };
-        catch_panic(read).unwrap_or_else(|message| {
+        catch_panic(compare).unwrap_or_else(|message| {
             Err(open_error(
                 &self.folder,
                 "the storage engine panicked while reading the log",
                 &message,
             ))
+        })
+    }
+
+    fn iter(&self) -> impl Iterator<Item = Result<(u64, sled::IVec), Error>> {
+        self.db.iter().filter_map(|pair| match pair {
+            Ok((key, value)) => {
+                // Up to release 0.10.0, the padding is in this tree, with a shorter key.
+                let number = <[u8; 8]>::try_from(&key[..]).ok()?;
+                Some(Ok((u64::from_be_bytes(number), value)))
+            }
+            Err(error) => Some(Err(self.error(error))),
         })
     }
 
@@ -339,7 +353,7 @@ fn set_modes(folder: &Path) {
 }
 
 /// Syncs sled's files and evicts them from the page cache, so that reads come from the disk.
-fn drop_caches(folder: &Path) -> Result<(), Error> {
+pub(super) fn drop_caches(folder: &Path) -> Result<(), Error> {
     for name in ["db", "conf"] {
         let path = folder.join(name);
         if path.exists() {

@@ -7,13 +7,18 @@
 //!   `blobs/` that is not UTF-8. Such files are moved aside.
 //! - sled never shrinks a file that has grown too large, so [`shrink`] copies the values to a new
 //!   one.
+//! - sled cannot read past damage in its file, so [`rewrite`] replaces that with the salvaged
+//!   values. The old file and its index stay untouched until the new file is durable.
 
 use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::error::Error;
+use super::sled_file::format::Index;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
 use crate::storage::disk::{ballast, sync};
 
@@ -25,24 +30,46 @@ const SWOLLEN_BYTES: u64 = if cfg!(test) { 64 << 20 } else { 512 << 20 };
 /// The folder within the log's folder in which the file is rewritten.
 const REWRITTEN: &str = "rewritten";
 
+/// The name of the rewritten file once it is durable. From then on, it holds the log.
+const COMPLETE: &str = "rewritten/complete";
+
 /// The bytes after the content of sled's index: the content's length and its checksum.
 const INDEX_TRAILER_BYTES: usize = 12;
 
 /// The bytes after the content of `conf`: the content's checksum.
 const CONF_TRAILER_BYTES: usize = 4;
 
+/// Opens an intact file, in which `sled_file` has found these `values`.
+pub(super) fn open_intact(folder: &Path, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
+    let opened = SledLog::open(folder).and_then(|log| Ok((log.holds(values)?, log)));
+    match opened {
+        Ok((true, log)) => shrink(log, values),
+        // Nothing shows which of the two is right, and a rewrite would destroy the evidence.
+        Ok((false, _)) => Err(Error::damaged(
+            &folder.join("db"),
+            "the storage engine returns different log records than the file contains",
+        )),
+        // Only sled's own bookkeeping is lost, such as a page above the leaves.
+        Err(Error::Damaged { path, what }) => {
+            tracing::warn!(target: LOG_TARGET, "{}: {what}; rewriting the file", path.display());
+            rewrite(folder, values)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces the file by a new one with these values, and opens it.
+pub(super) fn rewrite(folder: &Path, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
+    write_copy(folder, values)?;
+    SledLog::open(folder)
+}
+
 /// Copies the values to a new file if the present one is far larger than they need. The cleaner
 /// alone would not do: it needs writes, which a cluster with almost full disks rejects.
-pub(super) fn shrink(log: SledLog) -> Result<SledLog, Error> {
+fn shrink(log: SledLog, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
     let file_bytes = log.file_bytes()?;
-    if file_bytes <= SWOLLEN_BYTES {
-        return Ok(log);
-    }
-    let values = log.values()?;
-    let bytes: usize = values.iter().map(|(_, value)| value.len()).sum();
-    // sled writes each value about three times, and reuses segments with a delay.
-    let needed = 4 * (bytes + SEGMENT_BYTES) as u64;
-    if file_bytes <= 2 * needed {
+    let needed = needed_bytes(values);
+    if file_bytes <= SWOLLEN_BYTES || file_bytes <= 2 * needed {
         return Ok(log);
     }
     let folder = log.folder().to_owned();
@@ -51,47 +78,86 @@ pub(super) fn shrink(log: SledLog) -> Result<SledLog, Error> {
     let file_mib = file_bytes >> 20;
     tracing::info!(target: LOG_TARGET, "{name}: shrinking the file from {file_mib} MiB");
     drop(log);
-    match prepare_copy(&folder, &values, needed) {
-        Ok(copy) => {
-            let io = |error| Error::io(&path, error);
-            fs::rename(copy, &path).map_err(io)?;
-            sync::folder(&folder).map_err(io)?;
-        }
-        // The old file is still complete, so the node can run with it.
-        Err(error) => tracing::warn!(
+    // The old file is still complete, so the node can run with it.
+    if let Err(error) = write_copy(&folder, values) {
+        tracing::warn!(
             target: LOG_TARGET,
             "{name}: the file uses {file_mib} MiB, most of which is obsolete, but shrinking it \
              failed: {error}. The next start tries again, and needs {} MiB of free space",
             needed.div_ceil(1 << 20)
-        ),
+        );
     }
     SledLog::open(&folder)
 }
 
-/// Writes the values to a new file of at most `needed` bytes, which can then replace `db`. Returns
-/// the path of that file.
-fn prepare_copy(
-    folder: &Path,
-    values: &[(u64, impl AsRef<[u8]>)],
-    needed: u64,
-) -> Result<PathBuf, Error> {
+/// The maximum size of a new file with these values.
+fn needed_bytes(values: &[(u64, Bytes)]) -> u64 {
+    let bytes: usize = values.iter().map(|(_, value)| value.len()).sum();
+    // sled writes each value about three times, and reuses segments with a delay.
+    4 * (bytes + SEGMENT_BYTES) as u64
+}
+
+/// Writes the values to the file [`COMPLETE`], which replaces `db` when sled is next opened.
+fn write_copy(folder: &Path, values: &[(u64, Bytes)]) -> Result<(), Error> {
     let rewritten = folder.join(REWRITTEN);
+    let io = |error| Error::io(&rewritten, error);
+    // The values may come from an earlier copy, which must not be deleted before this one is done.
+    install_copy(folder)?;
     remove_rewritten(folder)?;
-    fs::create_dir(&rewritten).map_err(|error| Error::io(&rewritten, error))?;
+    fs::create_dir(&rewritten).map_err(io)?;
     // A failed write inside sled ends the process, so a full disk or quota must show before that.
     let trial = rewritten.join("space");
-    let reserved = ballast::hold(&trial, needed).and_then(|()| ballast::free(&trial));
-    reserved.map_err(|error| Error::io(&rewritten, error))?;
+    ballast::hold(&trial, needed_bytes(values)).and_then(|()| ballast::free(&trial)).map_err(io)?;
 
     let changes = values.iter().map(|(number, value)| (*number, Some(value.as_ref())));
     SledLog::open(&rewritten)?.change(changes)?;
-    // Both files hold the same values, and sled can open either without an index. It must never
-    // find the old index beside the new file, so the removal is durable before the rename.
-    for index in index_files(folder)? {
+    fs::rename(rewritten.join("db"), folder.join(COMPLETE)).map_err(io)
+}
+
+/// Replaces `db` by the file [`COMPLETE`], if there is one.
+fn install_copy(folder: &Path) -> Result<(), Error> {
+    let copy = folder.join(COMPLETE);
+    if !copy.is_file() {
+        return Ok(());
+    }
+    let io = |error| Error::io(folder, error);
+    // Without its index, a damaged file may yield fewer values. So the copy is durable first.
+    sync::folder(&folder.join(REWRITTEN)).and_then(|()| sync::folder(folder)).map_err(io)?;
+    // sled can open a file without an index, but must never find the old one beside the new file.
+    remove_index(folder)?;
+    fs::rename(copy, folder.join("db")).and_then(|()| sync::folder(folder)).map_err(io)
+}
+
+/// Removes the index durably. sled then rebuilds it from the file.
+pub(super) fn remove_index(folder: &Path) -> Result<(), Error> {
+    for index in index_files(folder)?.into_iter().filter(|path| has_index_name(path)) {
         fs::remove_file(&index).map_err(|error| Error::io(&index, error))?;
     }
-    sync::folder(folder).map_err(|error| Error::io(folder, error))?;
-    Ok(rewritten.join("db"))
+    sync::folder(folder).map_err(|error| Error::io(folder, error))
+}
+
+/// Returns the file that holds the log, and its index, which is empty if there is no intact one.
+pub(super) fn current_files(folder: &Path) -> Result<(PathBuf, Index), Error> {
+    let copy = folder.join(COMPLETE);
+    if copy.is_file() {
+        return Ok((copy, Index::default()));
+    }
+    let mut index = Index::default();
+    for path in index_files(folder)?.into_iter().filter(|path| has_index_name(path)) {
+        let content = checked_content(&path, INDEX_TRAILER_BYTES)?;
+        let found = content.and_then(|content| Index::parse(&content));
+        // Like sled, use the newest one.
+        if let Some(found) = found.filter(|found| found.end >= index.end) {
+            index = found;
+        }
+    }
+    Ok((folder.join("db"), index))
+}
+
+/// Whether a file has a name that sled gives to a complete index.
+fn has_index_name(path: &Path) -> bool {
+    let position = path.file_name().and_then(|name| name.to_str()?.strip_prefix("snap."));
+    position.is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok())
 }
 
 /// The files that sled takes for its index, which it calls a snapshot.
@@ -107,8 +173,9 @@ fn index_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(files)
 }
 
-/// Removes the files of a start that was killed.
+/// Finishes a rewrite, and removes the files of a start that was killed.
 pub(super) fn remove_leftovers(folder: &Path) -> Result<(), Error> {
+    install_copy(folder)?;
     // The copy only takes space, because a rewrite removes it again before it begins.
     if let Err(error) = remove_rewritten(folder) {
         tracing::warn!(target: LOG_TARGET, "cannot remove an obsolete copy of the log: {error}");
@@ -125,7 +192,7 @@ pub(super) fn remove_leftovers(folder: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes what [`shrink`] has left, whether it has finished or not.
+/// Removes what [`write_copy`] has left, whether it has finished or not.
 fn remove_rewritten(folder: &Path) -> Result<(), Error> {
     let path = folder.join(REWRITTEN);
     match fs::remove_dir_all(&path) {
@@ -138,25 +205,23 @@ fn remove_rewritten(folder: &Path) -> Result<(), Error> {
 /// An intact index stays, because it lets sled notice that the end of `db` is lost.
 pub(super) fn set_aside_unusable(folder: &Path) -> Result<(), Error> {
     for path in index_files(folder)? {
-        let position = path.file_name().and_then(|name| name.to_str()?.strip_prefix("snap."));
-        let is_sleds =
-            position.is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok());
-        if !is_sleds || !has_checksum(&path, INDEX_TRAILER_BYTES)? {
+        if !has_index_name(&path) || checked_content(&path, INDEX_TRAILER_BYTES)?.is_none() {
             set_aside(&path, folder)?;
         }
     }
     let conf = folder.join("conf");
-    if conf.exists() && !has_checksum(&conf, CONF_TRAILER_BYTES)? {
+    if conf.exists() && checked_content(&conf, CONF_TRAILER_BYTES)?.is_none() {
         set_aside(&conf, folder)?;
     }
     Ok(())
 }
 
-/// Whether a file has content, followed by a trailer that ends in the CRC-32 of that content.
-fn has_checksum(path: &Path, trailer_bytes: usize) -> Result<bool, Error> {
-    let bytes = fs::read(path).map_err(|error| Error::io(path, error))?;
-    let content = &bytes[..bytes.len().saturating_sub(trailer_bytes)];
-    Ok(!content.is_empty() && bytes.ends_with(&crc32fast::hash(content).to_le_bytes()))
+/// Returns the content of a file, if it is followed by a trailer that ends in its CRC-32.
+fn checked_content(path: &Path, trailer_bytes: usize) -> Result<Option<Vec<u8>>, Error> {
+    let mut content = fs::read(path).map_err(|error| Error::io(path, error))?;
+    let trailer = content.split_off(content.len().saturating_sub(trailer_bytes));
+    let checksum = crc32fast::hash(&content).to_le_bytes();
+    Ok((!content.is_empty() && trailer.ends_with(&checksum)).then_some(content))
 }
 
 /// Moves a file to the log's `folder`, under a name that sled ignores.
@@ -174,24 +239,32 @@ fn set_aside(path: &Path, folder: &Path) -> Result<(), Error> {
     fs::rename(path, target).map_err(|error| Error::io(path, error))
 }
 
-/// Refuses a log with a blob, and moves a stray file aside if sled would panic on its name.
-pub(super) fn check_blobs(folder: &Path) -> Result<(), Error> {
-    let blobs = folder.join("blobs");
-    let entries = match fs::read_dir(&blobs) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(|error| Error::io(&blobs, error))?,
+/// Refuses a log with a blob.
+pub(super) fn refuse_blobs(folder: &Path) -> Result<(), Error> {
+    // sled names its blobs by number.
+    let is_blob = |path: &PathBuf| {
+        path.file_name().and_then(|name| name.to_str()).is_some_and(|it| it.parse::<i64>().is_ok())
     };
-    for entry in entries {
-        let entry = entry.map_err(|error| Error::io(&blobs, error))?;
-        match entry.file_name().to_str() {
-            // sled names its blobs by number.
-            Some(name) if name.parse::<i64>().is_ok() => {
-                let what = "found an unexpected blob file, so some log records may be incomplete";
-                return Err(Error::damaged(&entry.path(), what));
-            }
-            Some(_) => {}
-            None => set_aside(&entry.path(), folder)?,
+    let Some(blob) = files_in_blobs(folder)?.into_iter().find(is_blob) else { return Ok(()) };
+    let what = "found an unexpected blob file, so some log records may be incomplete";
+    Err(Error::damaged(&blob, what))
+}
+
+/// Moves a stray file in `blobs/` aside if sled would panic on its name.
+pub(super) fn set_aside_stray_blobs(folder: &Path) -> Result<(), Error> {
+    for path in files_in_blobs(folder)? {
+        if path.file_name().is_some_and(|name| name.to_str().is_none()) {
+            set_aside(&path, folder)?;
         }
     }
     Ok(())
+}
+
+fn files_in_blobs(folder: &Path) -> Result<Vec<PathBuf>, Error> {
+    let blobs = folder.join("blobs");
+    let paths = match fs::read_dir(&blobs) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.and_then(|entries| entries.map(|it| Ok(it?.path())).collect()),
+    };
+    paths.map_err(|error| Error::io(&blobs, error))
 }

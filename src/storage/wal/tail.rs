@@ -125,6 +125,11 @@ impl Fill {
         Fill { run, count: AREAS as u32 - 1, long_from: None }
     }
 
+    /// Returns a fill from which [`read`] finds all records of a run, in a ring of either size.
+    pub(super) fn first_of(run: u64) -> Fill {
+        Fill { run, count: 0, long_from: Some(0) }
+    }
+
     fn areas(self) -> usize {
         if self.long_from.is_some() { LONG_AREAS } else { AREAS }
     }
@@ -277,11 +282,16 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
         }
         content => content.map_err(|error| Error::io(path, error))?,
     };
+    Ok(records(&content, device.area_bytes(), from))
+}
+
+/// Like [`read`], for the `content` of the tail file.
+pub(super) fn records(content: &[u8], area_bytes: usize, from: Fill) -> Vec<TailRecord> {
     let mut records = Vec::new();
-    for (index, area) in content.chunks(device.area_bytes()).enumerate().take(from.areas()) {
+    for (index, area) in content.chunks(area_bytes).enumerate().take(from.areas()) {
         let mut at = 0;
         while at < area.len() {
-            let record = parse(&area[at..], index * device.area_bytes() + at, from);
+            let record = parse(&area[at..], index * area_bytes + at, from);
             // The search goes on after invalid bytes. Damage before the last record then shows as a
             // gap in the numbers, and is not taken for the torn end of the log.
             let length = record.as_ref().map_or(1, |record| record.end);
@@ -291,16 +301,20 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
     }
     // The ring wraps, so the order in the file is not the order of the commits.
     records.sort_unstable_by_key(|record| record.first);
-    Ok(records)
+    records
 }
 
-/// Returns a fill from which [`read`] finds all records since the tail was last opened empty. It
-/// replaces the signpost of a damaged log.
-#[cfg(feature = "cli")]
-pub(super) fn oldest_fill(device: &dyn Device) -> Option<Fill> {
+/// Returns the id of the newest run in the `content` of the tail file, unless damage hides it.
+pub(super) fn newest_run(content: &[u8]) -> Option<u64> {
     // Each run begins in the first area, so the first record in the file is of the newest run.
-    let run = u64::from_le_bytes(*device.read_tail().ok()?.get(8..)?.first_chunk()?);
-    Some(Fill { run, count: 0, long_from: Some(0) })
+    let run = u64::from_le_bytes(*content.get(8..)?.first_chunk()?);
+    // A user could guess an id that damage has left, such as 0, and imitate its records.
+    parse(content, 0, Fill::first_of(run)).map(|_| run)
+}
+
+/// Whether a commit with values of these lengths fits in an area.
+pub(super) fn fits(lengths: impl Iterator<Item = usize>, area_bytes: usize) -> bool {
+    HEADER_BYTES + lengths.map(|length| 4 + length).sum::<usize>() <= area_bytes
 }
 
 /// Parses the record at the start of `bytes`, which begin at file offset `at`. The field `end` of

@@ -18,6 +18,7 @@ use crate::test_counts::count;
 
 mod interrupted;
 mod repaired;
+mod salvaged;
 mod sled_files;
 mod sweeps;
 mod torn;
@@ -54,6 +55,9 @@ impl TestStore {
             store.commit(records).expect("committed");
         }
         store.settle().expect("settled");
+        drop(store);
+        // The tail still has copies of the commits, which would repair what a test damages in sled.
+        fs::remove_file(self.file("tail")).expect("removed");
     }
 
     fn open(&self) -> Result<Store, Error> {
@@ -230,6 +234,7 @@ fn a_promise_is_covered_by_the_high_water_file_when_its_commit_returns() {
     let promised = fs::read(case.file("high-water")).expect("read");
     assert_ne!(before, promised);
     drop(store);
+    fs::remove_file(case.file("tail")).expect("removed");
     case.log().change(gone(0..1)).expect("removed");
     case.damage();
 }

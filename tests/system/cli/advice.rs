@@ -70,6 +70,8 @@ async fn lost() -> Result<(), Failed> {
             fs::remove_dir_all(&store)?;
         } else {
             File::options().write(true).open(store.join("log/db"))?.set_len(0)?;
+            // The node would recover its log from the tail.
+            fs::remove_file(store.join("tail"))?;
         }
         cluster.start(VICTIM)?;
         let (_, message) = cluster.wait_for_exit(VICTIM).await?;

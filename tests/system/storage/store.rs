@@ -26,7 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("storage::store::another_process_is_refused", another_process),
         need::test("storage::store::a_missing_right_is_not_damage", &[Need::Root], missing_right),
-        need::test("storage::store::an_unreadable_disk_is_not_damage", strace, unreadable),
+        need::test("storage::store::an_unreadable_block_is_retried_and_kept", strace, unreadable),
         need::test(
             "storage::store::the_ballast_is_written_where_it_cannot_be_reserved",
             strace,
@@ -138,21 +138,29 @@ fn missing_right() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The disk once fails to read the log. sled would treat the rest of the log as torn, and overwrite
-/// it. Fails if sled opens the file before the whole file has been read.
+/// The disk fails to read the log, first always and then once. sled would treat the rest of the log
+/// as torn, and overwrite it. Fails if the file changes, or if a failed read is not retried.
 fn unreadable() -> Result<(), Failed> {
     let data = data()?;
     let path = data.path().join("store");
     format(&path, 0)?;
     let first = role("store-committer", &path)?.output()?;
     assert!(first.status.success(), "{first:?}");
-    let role = role("store-opener", &path)?;
-    let mut strace = Command::new("strace");
-    strace.args(["-f", "-qq", "-o", "/dev/null", "-P"]).arg(path.join("log").join("db"));
-    strace.args(["-e", "trace=read,pread64", "-e", "inject=read,pread64:error=EIO:when=2"]);
-    let refused = said(&strace.arg(role.get_program()).args(role.get_args()).output()?);
-    assert!(refused.starts_with("refused: ") && refused.contains("the disk failed"), "{refused}");
-    let after = self::role("store-committer", &path)?.output()?;
+    let db = path.join("log").join("db");
+    let open_with_errors = |when: &str| -> Result<String, Failed> {
+        let role = role("store-opener", &path)?;
+        let inject = format!("inject=pread64:error=EIO:when={when}");
+        let mut strace = Command::new("strace");
+        // Without `-f`, only the reads of the thread that opens the store fail.
+        strace.args(["-qq", "-o", "/dev/null", "-e", "trace=pread64", "-e", &inject, "-P"]);
+        Ok(said(&strace.arg(&db).arg(role.get_program()).args(role.get_args()).output()?))
+    };
+    let before = fs::read(&db)?;
+    let refused = open_with_errors("2+")?;
+    assert!(refused.starts_with("damaged: ") && refused.contains("unreadable"), "{refused}");
+    assert!(fs::read(&db)? == before, "the refused start has changed the file");
+    assert_eq!(open_with_errors("2")?, "open\n");
+    let after = role("store-committer", &path)?.output()?;
     assert_eq!(last_number(&after), Some(2 * COMMITS), "nothing acknowledged is missing");
     Ok(())
 }

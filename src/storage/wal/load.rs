@@ -1,0 +1,153 @@
+//! Reads a log from its files, and decides whether the node may vote from it. Writes nothing.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::device::{Device, OsDevice};
+use super::error::Error;
+use super::group;
+use super::identity::Identity;
+use super::journal::{self, LoadedLog};
+use super::log_codec::{self, DecodedLog, Fault, Mark};
+use super::salvage::{self, Salvaged};
+use super::sled_file::{End, SledFile, Source};
+use super::sled_repair;
+
+/// A log from which the node may vote.
+pub(super) struct AcceptedLog {
+    pub(super) found: LoadedLog<Bytes>,
+    pub(super) decoded: DecodedLog,
+    pub(super) condition: Condition,
+}
+
+/// The condition of sled's file.
+#[derive(Debug)]
+pub(super) enum Condition {
+    /// sled may open the file, and must then find these values.
+    Intact { values: Vec<(u64, Bytes)>, is_index_ahead: bool },
+    /// The values were salvaged, and sled must not open the file.
+    Damaged,
+}
+
+/// Everything from which a log is read.
+pub(super) struct LogFiles<'a, S, D> {
+    /// The path of the store, for error messages.
+    pub(super) store: &'a Path,
+    pub(super) sled: SledFile<S>,
+    pub(super) device: D,
+    pub(super) fingerprint: u32,
+}
+
+/// Reads the log of the store at `store`, whose high-water mark is `written`.
+pub(super) fn read(
+    store: &Path,
+    device: OsDevice,
+    identity: &Identity,
+    written: Mark,
+) -> Result<AcceptedLog, Error> {
+    let sled = read_sled_file(store)?;
+    LogFiles { store, sled, device, fingerprint: identity.fingerprint() }.load(written)
+}
+
+fn read_sled_file(store: &Path) -> Result<SledFile<File>, Error> {
+    let folder = store.join("log");
+    sled_repair::refuse_blobs(&folder)?;
+    let (path, index) = sled_repair::current_files(&folder)?;
+    let read = File::open(&path).and_then(|file| SledFile::read(file, &index));
+    read.map_err(|error| Error::io(&path, error))
+}
+
+/// Returns the confirmed values of a store that may be unable to vote, in ascending order.
+pub(super) fn readable_values(store: &Path, fingerprint: u32) -> Result<Vec<(u64, Bytes)>, Error> {
+    let device = OsDevice::read_only(store);
+    if !store.join("log/db").exists() {
+        return Ok(salvage::salvage(Vec::new(), &device, fingerprint)?.values);
+    }
+    LogFiles { store, sled: read_sled_file(store)?, device, fingerprint }.confirmed_values()
+}
+
+impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
+    /// Reads the log, whose high-water mark is `written`.
+    pub(super) fn load(&self, written: Mark) -> Result<AcceptedLog, Error> {
+        // No summary and no mark reveals the commits of the last second that such damage hides.
+        let Some(torn_end) = self.sled.torn_end() else {
+            let what = "the end of the file `log/db` is missing or unreadable";
+            return Err(Error::damaged(self.store, what));
+        };
+        let mut values = None;
+        if self.sled.is_intact(torn_end) {
+            values = self.sled.values(torn_end).map_err(|error| sled_error(self.store, error))?;
+        }
+        let first_attempt = match values {
+            Some(values) => self.load_intact(values, torn_end, written),
+            None => self.salvage(torn_end, written),
+        };
+        match first_attempt {
+            // The end was not torn after all. The frames after it or the tail may have the rest.
+            Err(refusal @ Error::Damaged { .. }) => self
+                .salvage(self.sled.last_end(), written)
+                .map_err(|error| if matches!(error, Error::Io { .. }) { error } else { refusal }),
+            outcome => outcome,
+        }
+    }
+
+    /// The values that a salvage confirms, whether or not the node may vote from them.
+    pub(super) fn confirmed_values(&self) -> Result<Vec<(u64, Bytes)>, Error> {
+        Ok(self.gather(self.sled.last_end())?.values)
+    }
+
+    fn gather(&self, end: End) -> Result<Salvaged, Error> {
+        let views = self.sled.views(end).map_err(|error| sled_error(self.store, error))?;
+        salvage::salvage(views, &self.device, self.fingerprint)
+    }
+
+    fn load_intact(
+        &self,
+        values: Vec<(u64, Bytes)>,
+        end: End,
+        written: Mark,
+    ) -> Result<AcceptedLog, Error> {
+        let is_index_ahead = self.sled.is_index_ahead(end);
+        self.decode(values.clone(), written, Condition::Intact { values, is_index_ahead })
+    }
+
+    fn salvage(&self, end: End, written: Mark) -> Result<AcceptedLog, Error> {
+        let salvaged = self.gather(end)?;
+        if let Some(fault) = salvaged.fault {
+            return Err(self.refusal(fault));
+        }
+        let log = self.decode(salvaged.values.clone(), written, Condition::Damaged)?;
+        let checked = salvaged.check_end(log.decoded.encoder.mark().next);
+        checked.map_err(|fault| self.refusal(fault))?;
+        Ok(log)
+    }
+
+    fn decode(
+        &self,
+        values: Vec<(u64, Bytes)>,
+        written: Mark,
+        condition: Condition,
+    ) -> Result<AcceptedLog, Error> {
+        let found = journal::read(Box::new(self.device.clone()), values, self.fingerprint)?;
+        let decoded = log_codec::read(&found.values, self.fingerprint, written);
+        let decoded = decoded.map_err(|fault| self.refusal(fault))?;
+        found.check_torn(&decoded.torn)?;
+        Ok(AcceptedLog { found, decoded, condition })
+    }
+
+    fn refusal(&self, fault: Fault) -> Error {
+        match fault {
+            Fault::Damaged(what) => Error::damaged(self.store, what),
+            Fault::Newer(found) => {
+                Error::Newer { path: self.store.to_owned(), found, known: group::VERSION }
+            }
+        }
+    }
+}
+
+fn sled_error(store: &Path, error: io::Error) -> Error {
+    Error::io(&store.join("log/db"), error)
+}
