@@ -8,8 +8,12 @@
 //! - nothing is acknowledged once any thread has reported a failed write or sync;
 //! - no operation of the log fails without a fault;
 //! - after a clean stop, sled holds exactly the values that are not trimmed.
+//!
+//! A quarter of the seeds also corrupt copies of the files at each start ([`corruption`]).
 
+mod corruption;
 mod machine;
+mod sled_bytes;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +29,7 @@ use crate::paxos::{
     Run, Slot,
 };
 use machine::{Faults, Machine};
+use sled_bytes::SledBytes;
 
 const FINGERPRINT: u32 = 7;
 
@@ -47,6 +52,10 @@ pub(crate) struct Counts {
     pub(crate) torn_blocks: u64,
     /// The failed writes and syncs.
     pub(crate) errors: u64,
+    /// The corrupted copies of the files.
+    pub(crate) corruptions: u64,
+    /// The corrupted copies from which the log was salvaged.
+    pub(crate) salvages: u64,
 }
 
 impl Counts {
@@ -58,6 +67,8 @@ impl Counts {
         self.power_cuts += other.power_cuts;
         self.torn_blocks += other.torn_blocks;
         self.errors += other.errors;
+        self.corruptions += other.corruptions;
+        self.salvages += other.salvages;
     }
 }
 
@@ -73,7 +84,12 @@ pub(crate) fn run(seed: u64, trace: Option<&mut Vec<String>>) -> Result<Counts, 
     let trims = pick(&mut rng, [0.0, 0.02, 0.2]);
     // Only lifetimes with many commits wrap around the enlarged ring of the tail.
     let commits_max = if seed % 4 == 3 { 320 } else { 80 };
-    let mut world = World { rng, machine, trims, commits_max, model: Model::default() };
+    if seed % 4 == 2 {
+        machine.state().sled_bytes = Some(SledBytes::new());
+    }
+    let corruption_rng = Rng::with_seed(!seed);
+    let model = Model::default();
+    let mut world = World { rng, corruption_rng, machine, trims, commits_max, model };
     let lives = || (0..=LIFETIMES).try_for_each(|life| world.run_lifetime(life == LIFETIMES));
     // Suppress the journal's warnings about simulated faults.
     let quietly = || tracing::dispatcher::with_default(&tracing::Dispatch::none(), lives);
@@ -92,6 +108,7 @@ fn pick<T: Copy, const N: usize>(rng: &mut Rng, choices: [T; N]) -> T {
 
 struct World {
     rng: Rng,
+    corruption_rng: Rng,
     machine: Machine,
     /// The probability that a commit trims the log.
     trims: f64,
@@ -105,6 +122,8 @@ struct Model {
     /// The acknowledged values that are not trimmed.
     values: BTreeMap<u64, Vec<u8>>,
     mark: Mark,
+    /// The mark that the last start has written. The high-water file is never behind it.
+    mark_at_start: Mark,
     /// The number of accepted slots; each commit has one.
     slots: u64,
     /// The commit in progress, with the log's mark after that commit.
@@ -190,6 +209,13 @@ impl World {
             return Err(End::Violated(format!("acknowledged log records {lost:?} were lost")));
         }
         self.model.compare(&found.values, encoder.mark()).map_err(End::Violated)?;
+        found.check_torn(&torn)?;
+        corruption::check(&mut self.corruption_rng, &self.machine, &self.model)
+            .map_err(End::Violated)?;
+        self.model.mark_at_start = self.model.mark;
+        if let Some(file) = &mut self.machine.state().sled_bytes {
+            file.start();
+        }
         Ok((found.open(Box::new(self.machine.clone()), torn, left)?, encoder))
     }
 
@@ -201,7 +227,8 @@ impl World {
             journal.commit_to_sled(true)?;
         }
         for _ in 0..self.rng.usize(..self.commits_max) {
-            let commit = encoder.write(&self.records());
+            let records = self.records(&encoder);
+            let commit = encoder.write(&records);
             let first = commit.first;
             let count = commit.values.len();
             self.model.open = Some((commit.clone(), encoder.mark()));
@@ -229,7 +256,7 @@ impl World {
     }
 
     /// Generates random records for the next commit.
-    fn records(&mut self) -> Vec<Record> {
+    fn records(&mut self, encoder: &LogEncoder) -> Vec<Record> {
         let bytes = match self.rng.u8(..100) {
             0 => self.rng.usize(60_000..140_000),
             1..15 => self.rng.usize(..3 * BLOCK_BYTES),
@@ -239,14 +266,15 @@ impl World {
         };
         let mut body = vec![0; bytes];
         self.rng.fill(&mut body);
-        let client = ClientId(1);
-        let number = RequestNumber(1);
         let slot = Slot(self.model.slots);
-        let body = body.into();
-        let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
-        let commands = vec![Command::Request(request)];
-        let run = Run { ballot: BALLOT, after: slot, first: slot, commands };
-        let mut records = vec![Record::Accepted(run)];
+        if let Some(file) = &self.machine.state().sled_bytes
+            && self.corruption_rng.u8(..4) == 0
+        {
+            // The message ends in a frame with a different vote for its own slot.
+            let other = encoder.clone().write(&vote(slot, Vec::new()));
+            body.extend(file.imitate(other.first, &other.values[0]));
+        }
+        let mut records = vote(slot, body);
         if self.rng.f64() < self.trims {
             let below = Slot(self.rng.u64(..=slot.0));
             records.extend(AcceptorState::replay([Record::Promised(BALLOT)]).trim(below));
@@ -255,7 +283,23 @@ impl World {
     }
 }
 
+/// The records of a vote for a message. They decide all earlier slots, so that their loss is safe.
+fn vote(slot: Slot, body: Vec<u8>) -> Vec<Record> {
+    let client = ClientId(1);
+    let number = RequestNumber(1);
+    let body = body.into();
+    let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
+    let commands = vec![Command::Request(request)];
+    let run = Run { ballot: BALLOT, after: slot, first: slot, commands };
+    vec![Record::Decided(slot), Record::Accepted(run)]
+}
+
 impl Model {
+    /// The number of the first value that is not trimmed.
+    fn first(&self) -> u64 {
+        self.values.keys().next().copied().unwrap_or(0)
+    }
+
     /// Adds the commit in progress to the required content of the log.
     fn acknowledge(&mut self) {
         let Some((EncodedCommit { first, values, trimmed }, mark)) = self.open.take() else {
@@ -302,8 +346,8 @@ mod tests {
         for seed in 0..count(40, 200) {
             total.join(&run(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
         }
-        let Counts { steps, kills, power_cuts, torn_blocks, errors, .. } = total;
-        let faults = [steps, kills, power_cuts, torn_blocks, errors];
+        let Counts { steps, kills, power_cuts, torn_blocks, errors, salvages, .. } = total;
+        let faults = [steps, kills, power_cuts, torn_blocks, errors, salvages];
         assert!(faults.iter().all(|it| *it > count(3, 30)), "{total:?}");
     }
 

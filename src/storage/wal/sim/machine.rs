@@ -18,6 +18,7 @@ use fastrand::Rng;
 use rustix::io::Errno;
 
 use super::Counts;
+use super::sled_bytes::SledBytes;
 use crate::storage::wal::checkpointer;
 use crate::storage::wal::device::{BLOCK_BYTES, Device, Sled, TailFile, Worker};
 use crate::storage::wal::error::Error;
@@ -53,6 +54,8 @@ pub(super) struct State {
     /// The number of failed write-backs.
     errors: u64,
     pub(super) sled: BTreeMap<u64, Vec<u8>>,
+    /// The file of sled, in the runs that corrupt it.
+    pub(super) sled_bytes: Option<SledBytes>,
     thread: Phase,
     /// Whether the process has crashed. Its remaining operations fail and change nothing.
     pub(super) is_down: bool,
@@ -88,6 +91,7 @@ impl Machine {
             dirty: BTreeSet::new(),
             errors: 0,
             sled: BTreeMap::new(),
+            sled_bytes: None,
             thread: Phase::Idle,
             is_down: false,
             has_failed: false,
@@ -95,6 +99,14 @@ impl Machine {
             counts: Counts::default(),
             trace: is_traced.then(Vec::new),
         })))
+    }
+
+    /// Returns a machine without faults that has a copy of the tail file on this machine's disk.
+    pub(super) fn copy_of_tail(&self) -> Machine {
+        let original = self.state();
+        let copy = Machine::new(Rng::with_seed(0), original.area_bytes, false);
+        copy.state().disk.clone_from(&original.disk);
+        copy
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -215,6 +227,13 @@ impl State {
         self.synced_bytes = self.rng.usize(self.synced_bytes..=self.disk.len());
         self.disk.truncate(self.synced_bytes);
         self.cache.clone_from(&self.disk);
+    }
+
+    /// Garbles one block of the tail file.
+    pub(super) fn corrupt_tail(&mut self, rng: &mut Rng) {
+        if let Some(block) = rng.choice(self.disk.chunks_mut(BLOCK_BYTES)) {
+            rng.fill(block);
+        }
     }
 
     pub(super) fn trace_event(&mut self, event: fmt::Arguments<'_>) {
@@ -407,6 +426,14 @@ impl Sled for Machine {
                         Some(value) => state.sled.insert(number, value.to_vec()),
                         None => state.sled.remove(&number),
                     };
+                    if let Some(file) = &mut state.sled_bytes {
+                        file.change(number, value);
+                    }
+                }
+                if let Some(file) = &mut state.sled_bytes
+                    && progress == Progress::Completes
+                {
+                    file.flush();
                 }
             },
         );
