@@ -43,8 +43,8 @@
 //! **An unreadable block** is retried, and then counts as damage, never as a torn end.
 //!
 //! **The end of the log.** A hole may hide whole commits, and no later summary reveals those at the
-//! end. So the log must end in a current view, beyond each doubtful value and signpost. As always, it
-//! must also reach its high-water mark.
+//! end. So the log must end in a current view, beyond each doubtful value and signpost. As always,
+//! it must also reach its high-water mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -16,10 +16,10 @@
 //! - sled refuses an intact log because of leftover, stray or damaged files that hold no records.
 //!   [`sled_repair`] moves those out of the way first.
 //! - On damage, sled may panic. After `Corruption` or an unexplained panic, the file counts as
-//!   *damaged*, never as *empty*. sled also panics on system errors such as too little memory; these
-//!   are not reported as damage ([`external_cause`]).
+//!   *damaged*, never as *empty*. sled also panics on system errors such as too little memory;
+//!   these are not reported as damage ([`external_cause`]).
 //! - sled treats a damaged or unreadable block as a torn end, and overwrites everything after it.
-//!   A store therefore reads the file with `sled_file` first, and lets sled open only an intact one.
+//!   A store therefore reads the file first (`sled_file`), and lets sled open only an intact one.
 //! - sled hangs if it cannot start threads. Opening therefore first starts a test thread.
 //! - The background thread of sled would sync by itself and only log a failure.
 //!   `flush_every_ms(None)` disables that thread. One thread uses the store, without transactions,

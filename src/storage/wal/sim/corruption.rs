@@ -96,7 +96,7 @@ fn corrupt(rng: &mut Rng, file: &mut SledBytes, damage: Damage) -> usize {
         Damage::ZeroedBlock => block..block + BLOCK_BYTES,
         Damage::LostHeader => frame..frame + 16,
         Damage::LostRemoval => {
-            // The removals of a trim ascend, and those of a start descend. Both follow other frames.
+            // A start removes a dropped commit in a flush of its own.
             let is_first = |at: &&usize| file.flushes.contains(at);
             let from = *rng
                 .choice(Vec::from_iter(file.removals.iter().filter(is_first)))
