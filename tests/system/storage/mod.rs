@@ -5,6 +5,7 @@ mod growth;
 mod long_values;
 mod node_disk;
 pub(crate) mod power;
+mod salvage;
 mod slow_disks;
 pub(crate) mod store;
 mod sync_order;
@@ -19,6 +20,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         long_values::tests(),
         node_disk::tests(),
         power::tests(),
+        salvage::tests(),
         slow_disks::tests(),
         store::tests(),
         sync_order::tests(),

@@ -48,7 +48,7 @@ pub(crate) const ROLES: &[(&str, crate::Role)] = &[
     ("store-promiser", promise_and_exit),
 ];
 
-const COMMITS: u64 = 48;
+pub(super) const COMMITS: u64 = 48;
 
 /// The role that opens a store and prints the result: `open`, or the kind and text of the error.
 fn open_once(args: &[String]) -> ExitCode {
@@ -90,18 +90,18 @@ fn promise_and_exit(args: &[String]) -> ExitCode {
     std::process::exit(if promised.is_ok() { 0 } else { exit::DISK })
 }
 
-fn format(path: &Path, ballast_bytes: u64) -> Result<(), Failed> {
+pub(super) fn format(path: &Path, ballast_bytes: u64) -> Result<(), Failed> {
     let identity = Identity::new("test", NodeId(0), Incarnation(1));
     Ok(Store::format(path, &identity, Options { ballast_bytes })?)
 }
 
-fn role(name: &str, store: &Path) -> Result<Command, Failed> {
+pub(super) fn role(name: &str, store: &Path) -> Result<Command, Failed> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--role", name]).arg(store).stdin(Stdio::null());
     Ok(command)
 }
 
-fn said(output: &Output) -> String {
+pub(super) fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
