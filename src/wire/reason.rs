@@ -9,8 +9,6 @@
 //! Three types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
 //! `node::Unchanged`. Tests check that these parse as the right reason.
 
-mod previous;
-
 use std::fmt::Display;
 
 /// The categories of refusals. If members refuse for different reasons, the first category wins.
@@ -121,13 +119,10 @@ pub(crate) const NOT_CONNECTED: &str = "not connected: ";
 
 impl Reason {
     /// Returns the reason that a sentence states, or `None` for an unknown sentence. The sentence
-    /// may begin with one of this module's prefixes, or with the address from [`with_address`]. It
-    /// may also have the wording of the previous release.
+    /// may begin with one of this module's prefixes, or with the address from [`with_address`].
     pub(crate) fn parse(sentence: &str) -> Option<Reason> {
         let sentence = without_prefix(sentence);
-        let current = REASONS.iter().map(|(reason, _, text)| (*reason, *text));
-        let mut templates = current.chain(previous::TEXTS.iter().copied());
-        templates.find(|(_, text)| matches(text, sentence)).map(|(reason, _)| reason)
+        REASONS.iter().find(|(_, _, text)| matches(text, sentence)).map(|(reason, ..)| *reason)
     }
 
     /// Returns the sentence for this reason, with a value for each field.

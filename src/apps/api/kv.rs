@@ -122,7 +122,7 @@ pub(super) async fn put(
 async fn send_put(service: &ServiceClient, put: Write) -> Result<Slot, Error> {
     match (write::send(service, put.clone()).await, &put.action) {
         // The nodes compare `is_json` too. It is false in a copy that was sent before version 4 was
-        // active, or through a gateway of the previous release.
+        // active.
         (Err(error), Action::PutSameType(Data { is_json: true, bytes }))
             if error.error == Code::KeyReused =>
         {

@@ -216,17 +216,17 @@ mod tests {
         assert_eq!(not_admin, "only admins may hand over; \"ann\" is not an admin (admins: none)");
         let cases = [
             (&*not_admin, Status::NotOwner),
-            ("a:1 rejected the request: ann is denied", Status::NotOwner),
-            ("a:1 rejected the request: this node requires TLS: give --certs", Status::Config),
-            ("a:1 rejected the request: it requires a certificate", Status::Config),
+            ("a:1 rejected the request: access denied for \"ann\"", Status::NotOwner),
+            ("a:1 rejected the request: this node requires TLS; pass --certs", Status::Config),
+            ("a:1 rejected the request: a client certificate is required", Status::Config),
             ("a:1 rejected the request: this is cluster \"hall\", not \"room\"", Status::Config),
             (
                 "a:1 rejected the request: this is cluster \"hall\", not \"only admins may \"",
                 Status::Config,
             ),
             (
-                "a:1 rejected the request: it does not speak TLS (give --tls prefer while the \
-                 cluster moves)",
+                "a:1 rejected the request: the node does not use TLS (pass --tls prefer while the \
+                 cluster is migrating to TLS)",
                 Status::Unavailable,
             ),
             ("certificates.example:1 does not answer: no greeting in time", Status::Unavailable),

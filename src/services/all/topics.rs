@@ -278,9 +278,8 @@ pub(crate) enum Query {
     Keys { topics: Selection, after: String },
     /// Like `Last`, in [`Scope::Keys`]. Exactly one name may also get [`Answer::EventTopic`].
     Values { topics: Selection, after: String },
-    /// Asks which of these exact names are outside [`Scope::Keys`]: [`Answer::Topics`]. Only the
-    /// watch of release 0.11.0 sends it.
-    EventTopics { topics: Selection },
+    /// Like `Retired`.
+    RetiredEventTopics,
     /// Like `Read`, without any replaced value below the slot `below`.
     Current { topics: Selection, cursor: Cursor, limit: u32, below: Slot },
     /// Asks for the changes that bring the answers to `Last` or `Values` up to date:

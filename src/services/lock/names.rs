@@ -21,7 +21,7 @@ pub fn list(names: &[u8]) -> Vec<Bytes> {
     names.split(|byte| *byte == b',').map(|name| Bytes::copy_from_slice(cut(name))).collect()
 }
 
-/// Trims the lock names in a command. Only clients of earlier releases send untrimmed names.
+/// Trims the lock names in a command. `LockClient` sends them as its caller gives them.
 pub(crate) fn admit(command: &Bytes, held: &Table) -> Bytes {
     let known = |name: &Bytes| match held.hold(name) {
         Some(_) => name.clone(),

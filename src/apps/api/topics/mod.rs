@@ -32,16 +32,16 @@ fn kind_of(query: &Query) -> QueryKind {
         Query::Last { topics, .. } | Query::Values { topics, .. } if is_one(&topics.0) => {
             QueryKind::Item
         }
-        Query::Last { .. }
-        | Query::Values { .. }
-        | Query::List { .. }
-        | Query::Keys { .. }
-        | Query::EventTopics { .. } => QueryKind::List,
+        Query::Last { .. } | Query::Values { .. } | Query::List { .. } | Query::Keys { .. } => {
+            QueryKind::List
+        }
         Query::Read { cursor, .. } | Query::Current { cursor, .. } => {
             QueryKind::Forward(cursor.from.unwrap_or_default())
         }
         Query::CatchUp { from, .. } => QueryKind::Forward(*from),
-        Query::Retired | Query::Before { .. } | Query::Since { .. } => QueryKind::History,
+        Query::Retired | Query::RetiredEventTopics | Query::Before { .. } | Query::Since { .. } => {
+            QueryKind::History
+        }
     }
 }
 

@@ -103,14 +103,9 @@ fn key_commands_leave_event_topics_alone() {
     assert_eq!(node.slots("orders"), [order]);
     assert_eq!(node.values("orders"), topics::Answer::EventTopic);
     assert_eq!(node.values("*"), node.values("position"));
-    let listed = |name: &str, slot| topics::Answer::Topics {
-        topics: vec![(name.to_owned(), slot)],
-        has_more: false,
-    };
     let keys = topics::Query::Keys { topics: selection("*"), after: String::new() };
-    assert_eq!(node.ask_topics(&keys), listed("position", register));
-    let others = topics::Query::EventTopics { topics: selection("missing,orders,position") };
-    assert_eq!(node.ask_topics(&others), listed("orders", order));
+    let topics = vec![("position".to_owned(), register)];
+    assert_eq!(node.ask_topics(&keys), topics::Answer::Topics { topics, has_more: false });
 
     node.write(write("position", Action::DeleteKey)).expect("a register is deleted");
     assert_eq!(node.last_topics("*"), ["orders"]);
