@@ -16,6 +16,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
+use encoding_rs::{Encoding, UTF_8};
+
 use crate::services::poll::{PollId, Tally};
 use crate::storage::disk::lock::{Lock, Refusal};
 use crate::storage::disk::{sync, verdict};
@@ -97,9 +99,6 @@ const RECENT_MAX: usize = 64;
 
 /// The maximum bytes in a line: three numbers, or the zeros that a power cut left in their place.
 const LINE_MAX: u64 = 80;
-
-/// The byte order mark that some editors write at the start of UTF-8 files.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Content {
@@ -205,9 +204,9 @@ impl Content {
     /// Reads a file of results. Returns the number of the first wrong line, if any, counted from 1.
     fn read(mut file: impl BufRead) -> io::Result<Result<Content, usize>> {
         let mut content = Content::default();
-        if file.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
-            file.consume(BYTE_ORDER_MARK.len());
-            content.len = BYTE_ORDER_MARK.len() as u64;
+        if let Some((_, mark_bytes)) = Encoding::for_bom(file.fill_buf()?) {
+            file.consume(mark_bytes);
+            content.len = mark_bytes as u64;
         }
         for number in 1.. {
             let mut line = Vec::new();
@@ -266,7 +265,7 @@ fn read(path: &Path) -> Result<Content, ResultError> {
     let failed = |error| ResultError::Io { path: path.to_owned(), error };
     let mut file = BufReader::new(File::open(path).map_err(failed)?);
     let start = file.fill_buf().map_err(failed)?;
-    if start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff") {
+    if Encoding::for_bom(start).is_some_and(|(encoding, _)| encoding != UTF_8) {
         return Err(ResultError::Utf16 { path: path.to_owned() });
     }
     let content = Content::read(file).map_err(failed)?;
