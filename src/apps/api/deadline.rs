@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::error::{Code, Error};
 use super::service::{CALL_TIMEOUT, ServiceClient, lock};
 use crate::paxos::Slot;
+use crate::server::now_ms;
 use crate::services::all::deadline::{self, TimedReply};
 use crate::services::all::{Refusal, Reply};
 
@@ -49,13 +50,13 @@ impl LogClock {
     /// Starts a task that samples the estimate for as long as the clock exists.
     pub(super) fn start() -> LogClock {
         let estimate = Arc::new(Mutex::new(Estimate::default()));
-        lock(&estimate).sample(wall_ms());
+        lock(&estimate).sample(now_ms());
         let sampled = Arc::downgrade(&estimate);
         tokio::spawn(async move {
             loop {
                 sleep(SAMPLE_INTERVAL).await;
                 let Some(estimate) = sampled.upgrade() else { return };
-                lock(&estimate).sample(wall_ms());
+                lock(&estimate).sample(now_ms());
             }
         });
         LogClock(estimate)
@@ -95,14 +96,14 @@ pub(super) async fn submit(
     command: Bytes,
 ) -> Result<(Slot, Bytes), Error> {
     let estimate = &service.clock.0;
-    let arrival = lock(estimate).arrival(wall_ms());
+    let arrival = lock(estimate).arrival(now_ms());
     // A late command has had no effect, and its reply has corrected the estimate for a second one.
     for _ in 0..2 {
-        let sent_ms = wall_ms();
+        let sent_ms = now_ms();
         let deadline_ms = lock(estimate).deadline(arrival, sent_ms).ok_or_else(late)?;
         let (slot, reply) = service.submit(deadline::wrap(deadline_ms, &command)).await?;
         if let Some(TimedReply { time_ms, reply }) = TimedReply::decode(&reply) {
-            lock(estimate).on_reply(time_ms, sent_ms, wall_ms());
+            lock(estimate).on_reply(time_ms, sent_ms, now_ms());
             match reply {
                 Some(reply) => return Ok((slot, reply)),
                 None => continue,
@@ -112,7 +113,7 @@ pub(super) async fn submit(
             // Version 1 of the service knows no deadlines, so only the gateway can check this one.
             // A command that lacks its own version is refused again.
             Some(Reply::Inactive(_) | Reply::Refused(Refusal::Unreadable)) => {
-                lock(estimate).deadline(arrival, wall_ms()).ok_or_else(late)?;
+                lock(estimate).deadline(arrival, now_ms()).ok_or_else(late)?;
                 service.submit(command).await
             }
             _ => Ok((slot, reply)),
@@ -126,10 +127,6 @@ fn late() -> Error {
         "the request expired and was not applied (the gateway stalled for over a minute, or a \
          clock jumped); retry with the same idempotency key",
     )
-}
-
-fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! The newest connection goes first. Under overload, the oldest one is about to time out, so a
 //! first-in, first-out queue would spend all CPU time on handshakes that never finish.
 
+use std::mem::DropGuard;
 use std::pin::pin;
 
 use futures_util::FutureExt;
@@ -62,8 +63,6 @@ impl HandshakePool {
 #[derive(Debug)]
 struct LifoLock(Notify);
 
-struct LifoGuard<'a>(&'a Notify);
-
 impl LifoLock {
     fn new() -> LifoLock {
         let released = Notify::new();
@@ -72,15 +71,9 @@ impl LifoLock {
     }
 
     /// Cancel safe: a waiter that is dropped after its notification passes it on.
-    async fn lock(&self) -> LifoGuard<'_> {
+    async fn lock(&self) -> DropGuard<&Notify, fn(&Notify)> {
         self.0.notified().await;
-        LifoGuard(&self.0)
-    }
-}
-
-impl Drop for LifoGuard<'_> {
-    fn drop(&mut self) {
-        self.0.notify_last();
+        DropGuard::new(&self.0, Notify::notify_last)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Counts of connections, for the report on how many are encrypted.
 
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The number of open connections, and how many of them are encrypted.
@@ -9,31 +10,20 @@ pub struct Tally {
     encrypted: AtomicU32,
 }
 
-/// An open connection. It counts until this value is dropped.
-#[derive(Debug)]
-pub struct Counted<'t> {
-    tally: &'t Tally,
-    is_encrypted: bool,
-}
-
 impl Tally {
-    /// Counts a connection.
-    pub fn enter(&self, is_encrypted: bool) -> Counted<'_> {
+    /// Counts a connection until the result is dropped.
+    pub fn enter(&self, is_encrypted: bool) -> DropGuard<(), impl FnOnce(())> {
         self.all.fetch_add(1, Ordering::Relaxed);
         self.encrypted.fetch_add(u32::from(is_encrypted), Ordering::Relaxed);
-        Counted { tally: self, is_encrypted }
+        DropGuard::new((), move |()| {
+            self.all.fetch_sub(1, Ordering::Relaxed);
+            self.encrypted.fetch_sub(u32::from(is_encrypted), Ordering::Relaxed);
+        })
     }
 
     /// Returns the number of open connections, and how many of them are encrypted.
     #[must_use]
     pub fn get(&self) -> (u32, u32) {
         (self.all.load(Ordering::Relaxed), self.encrypted.load(Ordering::Relaxed))
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.tally.all.fetch_sub(1, Ordering::Relaxed);
-        self.tally.encrypted.fetch_sub(u32::from(self.is_encrypted), Ordering::Relaxed);
     }
 }

@@ -141,7 +141,7 @@ impl Results {
         let content = read(path)?;
         // An earlier process may have ended before it synced its last line.
         sync::data(&file).map_err(failed)?;
-        sync::folder(folder(path)).map_err(failed)?;
+        sync::folder(sync::parent(path)).map_err(failed)?;
         Ok(Results { path: path.clone(), file, content, _lock: lock })
     }
 
@@ -277,14 +277,10 @@ fn real(path: &Path) -> io::Result<PathBuf> {
     match path.canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let name = path.file_name().ok_or(error)?;
-            Ok(folder(path).canonicalize()?.join(name))
+            Ok(sync::parent(path).canonicalize()?.join(name))
         }
         found => found,
     }
-}
-
-fn folder(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Locks the file beside the results. An existing lock file may contain only a process id.
