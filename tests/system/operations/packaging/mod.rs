@@ -1,6 +1,7 @@
 //! Tests of the package's other contents: completions, manual pages, the systemd units, the
 //! documents, and the maintainer scripts.
 
+mod licenses;
 mod rollout;
 mod scripts;
 
@@ -40,6 +41,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("operations::packaging::pin_does_not_overwrite_a_different_id", scripts::pin),
         test("operations::packaging::save_keeps_old_backups_only_of_other_clusters", scripts::save),
         test("operations::packaging::a_nightly_job_waits_for_the_id", scripts::late_members),
+        need::test(
+            "operations::packaging::every_crate_has_a_license",
+            &[Need::Program("python3")],
+            licenses::every_crate_has_a_license,
+        ),
         need::test(
             "operations::packaging::make_clean_keeps_the_stores",
             &[Need::Program("make")],
