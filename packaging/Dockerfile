@@ -2,8 +2,8 @@
 # docs/containers.md describes it.
 
 # Both images need the same C library. The base image also needs bash, useradd and util-linux.
-ARG BUILD_IMAGE=rust:1.100-bookworm
-ARG BASE_IMAGE=debian:bookworm-slim
+ARG BUILD_IMAGE=rust:1.100-trixie
+ARG BASE_IMAGE=debian:trixie-slim
 
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
