@@ -31,14 +31,14 @@ build:
 
 ## Runs a three-node cluster in data/team, with chat, polls, locks, the web UI and the API.
 run:
-	@echo "Building. The first build takes several minutes; later builds take seconds."
+	@echo "Building. The first build takes 7 to 13 minutes on two cores; later builds take seconds."
 	@$(MAKE) --no-print-directory build
 	@exec $(BINARY) local data/team --service all --web --api --commit sled
 
 ## Kills nodes and cuts their power under load, and checks that no message is lost.
 # Status 69 means that this system cannot run `demo power`, which has then printed the reason.
 demo:
-	@echo "Building. The first build takes several minutes; later builds take seconds."
+	@echo "Building. The first build takes 7 to 13 minutes on two cores; later builds take seconds."
 	@$(MAKE) --no-print-directory build
 	@$(BINARY) demo kill
 	@echo

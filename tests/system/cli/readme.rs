@@ -110,12 +110,12 @@ fn rest_of_line<'o>(output: &'o str, text: &str) -> Result<&'o str, Failed> {
 }
 
 /// Fails if a documented or suggested command fails, or does not print a documented line. Only the
-/// process ID is replaced, and only `make test` and `cargo bench` are skipped.
+/// process ID is replaced, and only `cargo bench` is skipped.
 async fn journey() -> Result<(), Failed> {
     let checkout = Checkout::new()?;
-    assert!(README.contains("```sh\nmake run "));
     let mut cluster = Terminal::start(checkout.shell("make run"))?;
     let banner = cluster.read_through("Ctrl-C stops")?;
+    assert_shows(&banner, text_after("make run")?);
     // A name that a newcomer has claimed in the web UI must not break the commands.
     let browser = Browser::start()?;
     browser.go(rest_of_line(&banner, "The room is open at ")?)?;
@@ -188,6 +188,8 @@ fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {
             None => (line.to_owned(), text),
         };
         let shown = match line {
+            // It is already running.
+            "make run" => continue,
             // It needs its own build, and runs for minutes.
             "cargo bench" => continue,
             MASTER | "make cases" if !Need::SeccompListener.is_met() => continue,
