@@ -38,8 +38,8 @@ fn troubleshooting_has_every_alert() {
 
 /// Fails if `inspect --records` can print a kind of record that the manual does not explain.
 #[test]
-fn guarantees_explain_every_record() {
-    let page = read(&in_root("docs/guarantees.md"));
+fn audit_explains_every_record() {
+    let page = read(&in_root("docs/audit.md"));
     let source = read(&in_root("src/paxos/durable/record.rs"));
     let lines = source.lines().skip_while(|line| *line != "pub enum Record {");
     let variants = lines.take_while(|line| *line != "}").filter_map(|line| {

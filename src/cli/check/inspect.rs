@@ -35,7 +35,7 @@ Records:
   Decided 8                 all slots below 8 are decided
   Trimmed 5                 a snapshot replaced the slots below 5
   -- commit                 the commit ends; its records were written together
-The other records track the members and their stores: see docs/guarantees.md.
+The other records track the members and their stores: see docs/audit.md.
 
 Examples:
   indelible inspect /var/lib/indelible/0
