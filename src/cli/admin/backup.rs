@@ -21,9 +21,9 @@ use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, s
 /// Back up a cluster to a file.
 ///
 /// The backup contains everything that was acknowledged before the command started: the chat
-/// messages, locks or polls, and the client sessions. The cluster stays available during the
-/// backup. If the member that is sending the data fails, another member takes over. Use `indelible
-/// restore` to create a new cluster from the backup.
+/// messages, keys, events, locks and polls, and the client sessions. The cluster stays available
+/// during the backup. If the member that is sending the data fails, another member takes over. Use
+/// `indelible restore` to create a new cluster from the backup.
 ///
 /// If a majority of the stores are lost, use --from-store to create a backup from the remaining
 /// stores. That backup contains the commands that they know to be decided, and the accepted
@@ -64,8 +64,9 @@ pub(crate) struct BackupArgs {
     /// With --from-store, write the backup even if acknowledged writes or history may be missing
     #[arg(long, env = "INDELIBLE_ACCEPT_LOSS", conflicts_with = "check")]
     accept_loss: bool,
-    /// Omit the text of hidden messages and polls, and the events of deleted topics, so that a
-    /// cluster restored from the backup has no copy of them. See docs/erasing.md
+    /// Omit the text of hidden messages and polls, the events of deleted topics, and the deleted
+    /// and replaced values of keys, so that a cluster restored from the backup has no copy of them.
+    /// See docs/erasing.md
     #[arg(long, env = "INDELIBLE_ERASE_HIDDEN", conflicts_with = "check")]
     erase_hidden: bool,
     /// Verify an existing backup, and print a summary of its contents. If it is corrupted, report

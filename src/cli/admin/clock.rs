@@ -23,9 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// majority of the members, and never moves backward on its own. If those clocks were temporarily
 /// ahead, log time stands still until they catch up with it.
 ///
-/// --set-back resets log time to the majority's current time. Open polls and keys keep their
-/// remaining time, and no history is truncated because of the wrong time. Existing messages keep
-/// their timestamps. Correct the members' clocks first.
+/// --set-back resets log time to the majority's current time. Open polls and idempotency keys keep
+/// their remaining time, and no history is truncated because of the wrong time. Existing messages
+/// keep their timestamps. Correct the members' clocks first.
 ///
 /// If the cluster uses TLS, --set-back requires a client name that is listed under `admins` in the
 /// cluster file.

@@ -32,8 +32,8 @@ pub(crate) enum EntryRule<'a> {
 
 #[derive(clap::Args)]
 pub(crate) struct ApiArgs {
-    /// Serve the HTTP API for messages, locks and polls at this address. Without --tokens, it must
-    /// be a loopback address, such as 127.0.0.1:7081
+    /// Serve the HTTP API for keys, topics, messages, locks and polls at this address. Without
+    /// --tokens, it must be a loopback address, such as 127.0.0.1:7081
     #[arg(long, env = "INDELIBLE_API", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
     api: Option<String>,
