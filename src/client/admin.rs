@@ -141,6 +141,16 @@ impl MemberReport {
     }
 }
 
+/// Returns the status and the alert of a member that has lost decided slots, if no other member in
+/// `reports` is past them. The cluster then decides nothing until an intact copy returns.
+pub(crate) fn blocking_loss(reports: &[MemberReport]) -> Option<(&NodeStatus, &Alert)> {
+    let decided = reports.iter().filter_map(|it| Some(it.status.as_ref().ok()?.decided)).max()?;
+    reports.iter().find_map(|report| {
+        let status = report.status.as_ref().ok().filter(|it| it.decided == decided)?;
+        Some((status, report.alerts.iter().find(|it| it.name == Alert::SLOTS_MISSING)?))
+    })
+}
+
 /// Returns the current cluster, and the reports of all members and learners, sorted by id.
 pub(crate) async fn reports(cluster: &Cluster, timeout: Duration) -> (Cluster, Vec<MemberReport>) {
     let identity = ClusterIdentity::of(cluster);
@@ -189,4 +199,34 @@ async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> Mem
         report.alerts = probe.alerts().await.unwrap_or_default();
     }
     report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::Slot;
+
+    /// Fails if one member's loss counts as the cause of an outage although another has the slots.
+    #[test]
+    fn a_loss_blocks_only_if_no_member_is_past_it() {
+        let addresses = ["a:1".to_owned(), "b:1".to_owned()];
+        let cluster = Cluster::from_addresses("room", &addresses).expect("a cluster");
+        let report = |node: u16, decided, alert| {
+            let error = LinkError::Unreachable(String::new(), String::new());
+            MemberReport {
+                status: Ok(NodeStatus::idle(node, 2, None, Slot(decided))),
+                alerts: vec![Alert::new(alert, String::new())],
+                ..MemberReport::failed(&cluster.nodes[usize::from(node)], error)
+            }
+        };
+        let cases = [
+            (Alert::SLOTS_MISSING, 4, true),
+            (Alert::SLOTS_MISSING, 5, false),
+            ("SlowDisk", 4, false),
+        ];
+        for (alert, decided, is_blocked) in cases {
+            let reports = [report(0, 4, alert), report(1, decided, "LinkDown")];
+            assert_eq!(blocking_loss(&reports).is_some(), is_blocked, "{alert}, {decided}");
+        }
+    }
 }

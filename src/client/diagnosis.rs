@@ -41,6 +41,8 @@ pub(crate) struct Diagnosis {
     lacks_addresses: bool,
     /// The address of a member whose name has resolved late.
     slow_name: Option<String>,
+    /// A member's report of decided slots that no answering member has.
+    lost_slots: Option<String>,
 }
 
 /// The member that reports itself as leader.
@@ -96,6 +98,7 @@ impl Diagnosis {
                 .map(|it| Leader { node: it.node, hole: it.holes.first().map(|(from, _)| *from) }),
             lacks_addresses: founders.is_some_and(|all| all.0.len() > cluster.nodes.len()),
             slow_name: slow.map(|it| it.member.address.clone()),
+            lost_slots: admin::blocking_loss(reports).map(|(_, alert)| alert.message.clone()),
         }
     }
 
@@ -125,6 +128,8 @@ impl Diagnosis {
             return self.advice_without_majority();
         }
         let cause = match self.leader {
+            // Members keep winning elections meanwhile, so a leader says nothing about the cause.
+            _ if let Some(lost_slots) = &self.lost_slots => lost_slots.clone(),
             Some(Leader { node: NodeId(node), hole: Some(slot) }) => format!(
                 "node {node} left slot {slot} empty. This gap in the log blocks later entries \
                  until the next election"
@@ -214,6 +219,7 @@ mod tests {
             leader,
             lacks_addresses: false,
             slow_name: None,
+            lost_slots: None,
         }
         .advice()
     }

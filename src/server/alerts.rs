@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::Shared;
 use super::connection::refusals::ConnectionLimit;
 use super::erased::ServerNode;
+use super::output::missing_slots::{self, MissingSlots};
 use super::output::repair_log;
 use super::output::status_log::TRANSFER_FAILS;
 use crate::net::tls::Tls;
@@ -53,6 +54,8 @@ pub(super) struct Sample {
     unlinked: Vec<NodeId>,
     /// The number of repairs of files since the start.
     repairs: u64,
+    /// The lost slots that this node awaits from its peers.
+    awaited: Vec<(Slot, Slot)>,
 }
 
 impl Sample {
@@ -63,6 +66,7 @@ impl Sample {
             leader: node.leader(),
             unlinked,
             repairs: node.repair_count(),
+            awaited: missing_slots::awaited(node),
         }
     }
 }
@@ -86,6 +90,7 @@ pub(super) struct AlertWatch {
     /// The number of repairs of files, and the time of the last.
     repairs: u64,
     repaired_at: Option<Instant>,
+    missing_slots: MissingSlots,
     /// The time at which the store was made, if it has replaced a lost one.
     replaced_at: Option<SystemTime>,
     /// The folder of the store.
@@ -117,6 +122,7 @@ impl AlertWatch {
         if std::mem::replace(&mut self.repairs, sample.repairs) < sample.repairs {
             self.repaired_at = Some(now);
         }
+        self.missing_slots.observe(sample.awaited, now);
 
         if let Some(leader) = sample.leader
             && self.leader.replace(leader).is_some_and(|before| before != leader)
@@ -133,7 +139,7 @@ impl AlertWatch {
 
     /// Returns the alerts of the member `node` that depend on its past.
     pub(super) fn alerts(&self, NodeId(node): NodeId, now: Instant) -> Vec<Alert> {
-        let mut alerts = Vec::new();
+        let mut alerts = Vec::from_iter(self.missing_slots.alert(NodeId(node)));
         let mut add = |name, message| alerts.push(Alert::new(name, message));
         if self.slow_periods >= 2 {
             let remedy = "check the disk and any other processes that use it";
@@ -293,15 +299,17 @@ mod tests {
             deciding_at: Some(Slot(9)),
             leader: Some(NodeId((second % 2) as u16)),
             unlinked: vec![NodeId(1)],
+            awaited: vec![(Slot(second.min(5)), Slot(9))],
             repairs: 0,
         };
-        let all = "SlowDisk SnapshotStuck WritesStuck LinkDown LeaderUnstable";
+        let all = "SlotsMissing SlowDisk SnapshotStuck WritesStuck LinkDown LeaderUnstable";
         assert_eq!(names(stuck, |second| if second % 50 == 0 { 150 } else { 1 }), ["", all]);
         let busy = |second: u64| Sample {
             writing_after: Some(Slot(second / 100)),
             deciding_at: Some(Slot(second)),
             leader: (second % 7 != 1).then_some(NodeId((second / 100) as u16)),
             unlinked: vec![NodeId((second / 5) as u16)],
+            awaited: vec![(Slot(second), Slot(999))],
             repairs: 0,
         };
         assert_eq!(names(busy, |second| if second > 300 { 150 } else { 1 }), ["", ""]);

@@ -248,6 +248,21 @@ impl Replica {
         }
     }
 
+    /// The decided slots that this node has lost to damage and still lacks, as ranges `from..to`.
+    pub(crate) fn lost_slots(&self) -> Vec<(Slot, Slot)> {
+        let mark = self.acceptor.state.mark();
+        let mut next = self.learner.decided();
+        let held = self.acceptor.state.votes(next).map(|(slot, _)| slot);
+        let mut lost = Vec::new();
+        for slot in held.take_while(|slot| *slot < mark).chain([mark]) {
+            if slot > next {
+                lost.push((next, slot));
+            }
+            next = slot.next();
+        }
+        lost
+    }
+
     /// The undecided slots with a proposal of the promised ballot.
     fn proposed(&self) -> impl Iterator<Item = Slot> {
         let promised = self.acceptor.promised();

@@ -11,6 +11,7 @@ pub(crate) mod certificates;
 pub(crate) mod checkers;
 pub(crate) mod cluster;
 pub(crate) mod control_groups;
+pub(crate) mod corruption;
 pub(crate) mod cpu_limit;
 pub(crate) mod durations;
 pub(crate) mod faults;

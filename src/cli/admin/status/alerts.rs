@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::client::admin::MemberReport;
+use crate::client::admin::{self, MemberReport};
 use crate::cluster::Cluster;
 use crate::net::tls::{NOTICE, RENEW, describe_expiry};
 use crate::paxos::{Limits, NodeId};
@@ -125,6 +125,8 @@ pub(super) fn leaderless(cluster: &Cluster, reports: &[MemberReport]) -> Option<
     let voters = answers.iter().filter(|status| status.votes).count();
     let cause = if voters < quorum {
         format!("only {voters} of {members} members can vote, but an election needs {quorum}")
+    } else if admin::blocking_loss(reports).is_some() {
+        "the reachable members are missing decided slots".to_owned()
     } else {
         "an election is in progress, or the members cannot reach each other".to_owned()
     };

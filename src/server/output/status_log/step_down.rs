@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::paxos::{Ballot, NodeId, Replica};
+use crate::paxos::{Ballot, NodeId, Replica, Slot};
+use crate::text;
 
 /// The minimum interval between two checks for peers that do not answer.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
@@ -20,6 +21,8 @@ pub(crate) struct Evidence {
     /// The peers that did not answer heartbeats at the last sample.
     silent: Vec<NodeId>,
     is_handing_over: bool,
+    /// The slot below which phase 1 found all slots decided.
+    decided_by_quorum: Slot,
 }
 
 impl Evidence {
@@ -30,9 +33,8 @@ impl Evidence {
         if let Some(gap) = gap.filter(|gap| *gap >= timeout(replica) / 2) {
             self.stall = Some((now, gap));
         }
-        if !replica.is_leading() {
-            return;
-        }
+        let Some(tenure) = replica.tenure() else { return };
+        self.decided_by_quorum = tenure.first;
         self.is_handing_over = replica.is_handing_over();
         if gap.is_none_or(|gap| gap >= SAMPLE_INTERVAL) {
             self.sampled = Some(now);
@@ -51,6 +53,9 @@ impl Evidence {
         let successor = replica.view().filter(|view| *view > ballot).map(|view| view.node.0);
         let stall = self.stall.filter(|(end, _)| end.elapsed() < timeout(replica));
         let has_majority = config.nodes().count() - self.silent.len() >= config.quorum();
+        let missing = replica.decided().0..self.decided_by_quorum.0;
+        // A stranded node has found a source: it steps down to fetch a snapshot.
+        let lacks_source = !missing.is_empty() && !replica.is_stranded();
         match (successor, stall) {
             _ if config.configuration() > ballot.configuration() => {
                 "the membership changed".to_owned()
@@ -64,6 +69,12 @@ impl Evidence {
                 stall.as_millis()
             ),
             (Some(node), _) => format!("node {node} started an election with a higher ballot"),
+            (None, _) if has_majority && lacks_source => format!(
+                "no member has sent it the decided {} {}. If this repeats, a member with an \
+                 intact copy must return",
+                if missing.end - missing.start == 1 { "slot" } else { "slots" },
+                text::inclusive(missing)
+            ),
             (None, _) if has_majority => {
                 "another member has a higher ballot or a more recent log".into()
             }

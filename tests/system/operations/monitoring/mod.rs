@@ -2,6 +2,7 @@
 
 mod alerts;
 mod catch_up;
+mod missing_slots;
 mod prometheus;
 
 use std::os::linux::net::SocketAddrExt;
@@ -34,6 +35,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     ];
     tests.extend(alerts::tests());
     tests.extend(catch_up::tests());
+    tests.extend(missing_slots::tests());
     tests
 }
 
