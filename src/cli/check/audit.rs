@@ -19,7 +19,7 @@ use crate::paxos::{NodeId, Record};
 use crate::rsm::ArchiveStore;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::storage::wal::{self, Contents};
+use crate::storage::wal::{self, Contents, ReadableLog};
 use crate::tools::audit::{self, Acknowledged, Book, Failed, Proof, Refuted, StoreLog};
 use crate::wire::cluster_id::ClusterId;
 use report::Row;
@@ -29,8 +29,7 @@ use report::Row;
 /// `audit` reads the write-ahead logs, archives and snapshots, and checks that a single correct
 /// cluster could have written them: each record follows the protocol, each slot has one decided
 /// value, and a majority accepted that value in one ballot. With --acks, it also checks that a
-/// majority holds each acknowledged message in the expected slot. The stores are not modified:
-/// `audit` copies the logs to the temporary directory, one at a time, and reads the copies.
+/// majority holds each acknowledged message in the expected slot. The stores are not modified.
 ///
 /// Pass the cluster file if you have it. Without it, `audit` takes the membership from the stores,
 /// and cannot tell which members are witnesses. Slots and messages that cannot be checked, because
@@ -40,6 +39,9 @@ use report::Row;
 /// Prints a table of the stores, and how much was checked for each invariant. Invariants A1 to R4
 /// are from "Paxos Made Moderately Complex". If an invariant is violated, `audit` prints the
 /// offending records and exits with status 65.
+///
+/// If a write-ahead log is corrupted, `audit` checks what is intact and reports the corruption. If
+/// a member cannot start from its store, the audit is inconclusive and exits with status 74.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -76,7 +78,7 @@ pub(crate) struct AuditArgs {
 struct Opened {
     name: String,
     path: PathBuf,
-    storage: Storage<Contents, ReadOnlyArchive>,
+    storage: Storage<ReadableLog, ReadOnlyArchive>,
 }
 
 pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
@@ -99,7 +101,10 @@ pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
     };
     writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
     match outcome {
-        Ok(proof) => match report::inconclusive(&proof) {
+        Ok(_) if let Some(refusal) = opened.iter().find_map(|it| it.storage.wal.refusal()) => {
+            Err(refusal.into())
+        }
+        Ok(proof) => match report::inconclusive(&rows, &proof) {
             Some(why) => {
                 Err(Failure::new(Status::Missing, format!("audit is inconclusive: {why}")))
             }
@@ -139,11 +144,14 @@ fn audit(
     let named = named(args, opened)?;
     let mut logs = Vec::new();
     for Opened { name, path, storage } in opened {
-        let identity = storage.wal.identity();
+        let identity = &storage.wal.identity;
         let store = (identity.node, identity.incarnation);
-        let log = StoreLog::read(name, store, storage.wal.records())?;
+        let log = match storage.wal.refusal() {
+            None => StoreLog::read(name, store, &storage.wal.records)?,
+            Some(_) => StoreLog::read_incomplete(name, store, &storage.wal.records)?,
+        };
         let log = log.with_first_slot(Contents::first_slot(path));
-        rows.push(Row::of(&log));
+        rows.push(Row::of(&log, storage.wal.damage.as_ref()));
         logs.push(log);
     }
     let logged_members = logs.iter().map(StoreLog::members).max().unwrap_or_default();
@@ -183,13 +191,15 @@ fn audit(
 /// Returns the service that the stores run. One store that records the service is enough, because
 /// witnesses and stores of earlier releases record none.
 fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
-    let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
+    let recording = opened.iter().find(|it| it.storage.wal.service.is_some());
     let Opened { name, storage, .. } = recording.unwrap_or(&opened[0]);
-    table::of_store(&storage.wal.identity().cluster, storage.wal.service()).map_err(|unknown| {
-        let advice = "Pass --no-replay to check the logs and snapshots without running the \
+    table::of_store(&storage.wal.identity.cluster, storage.wal.service.as_deref()).map_err(
+        |unknown| {
+            let advice = "Pass --no-replay to check the logs and snapshots without running the \
             service's state machine";
-        Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
-    })
+            Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
+        },
+    )
 }
 
 /// Converts a replay error. A missing snapshot is normal for a witness, so without a cluster file
@@ -230,8 +240,8 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
     let config = |line: String| Err(Failure::new(Status::Config, line));
     let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
     for Opened { name, path, storage } in opened {
-        let identity = storage.wal.identity();
-        let first = opened[0].storage.wal.identity();
+        let identity = &storage.wal.identity;
+        let first = &opened[0].storage.wal.identity;
         let named = cluster.as_ref().map(Cluster::identity);
         let expected = named.as_ref().unwrap_or(&first.cluster);
         if identity.cluster != *expected {
@@ -242,7 +252,7 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
         let node = identity.node;
         // The cluster file may be outdated if the log records a membership change.
         let is_change = |(_, record): &(u64, Record)| matches!(record, Record::Members { .. });
-        let has_changed = storage.wal.records().iter().any(is_change);
+        let has_changed = storage.wal.records.iter().any(is_change);
         let is_missing = cluster.as_ref().is_some_and(|cluster| cluster.member(node).is_none());
         if is_missing && !has_changed {
             return config(format!(

@@ -17,15 +17,16 @@ use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
 use crate::services::hosted::BoxedMachine;
 use crate::services::table::{self, ServiceSpec};
-use crate::storage::wal::{self, Contents, Identity};
+use crate::storage::wal::{self, Damage, Identity, ReadableLog};
 use crate::text::{self, invocation::PROGRAM};
 
 /// Read the store of a stopped member.
 ///
 /// Prints the member that the store belongs to, its promises, and its accepted, decided and missing
-/// slots. The store is not modified: `inspect` reads a copy of the write-ahead log, and needs
-/// enough free space for that copy in the temporary directory. Set TMPDIR to use a different
-/// directory.
+/// slots. The store is not modified.
+///
+/// If the write-ahead log is corrupted, `inspect` prints what is intact and reports the corruption.
+/// It exits with status 74 if the member cannot start from this store.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Records:
@@ -72,7 +73,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
         return records::run(&args.store, args.json);
     }
     let storage = paths::read_store(&args.store)?;
-    let service = service_of(&args.store, storage.wal.identity(), storage.wal.service())?;
+    let service = service_of(&args.store, &storage.wal.identity, storage.wal.service.as_deref())?;
     let mut out = io::BufWriter::new(io::stdout().lock());
     let (machine, state) = (service.machine, storage.wal.state());
     // Replay the log up to its mark, below which every slot is decided.
@@ -87,7 +88,10 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     };
     let store = &storage.wal;
     let printed = if args.held {
-        print_held(&mut out, service, &executor, &state)
+        print_held(&mut out, service, &executor, &state, state.end())
+    } else if args.entries && has_state && store.damage.is_some() {
+        // The replay has stopped at the first lost slot, so later messages are only in the log.
+        print_held(&mut out, service, &executor, &state, state.mark())
     } else if args.entries {
         print_entries(&mut out, service, &executor, executor.applied())
     } else if args.json {
@@ -97,7 +101,8 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     };
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
     // An unreadable archive page looks empty and cuts the output short, so report the error now.
-    Ok(executor.archive_mut().check().map_err(node::Error::<wal::Error>::Shelf)?)
+    executor.archive_mut().check().map_err(node::Error::<wal::Error>::Shelf)?;
+    store.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
 /// Returns the service of a store. `recorded` is the service name in the store, if it has one.
@@ -117,9 +122,9 @@ fn service_of(
 }
 
 /// Returns the first slot to read from the log instead of the archive. That is the log's first
-/// slot, or the end of a snapshot that is ahead of the log.
+/// slot, or the end of the state if that includes slots which the log lacks.
 fn begin(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
-    if executor.applied() > state.mark() { executor.applied() } else { state.trimmed() }
+    if executor.applied() > state.known() { executor.applied() } else { state.trimmed() }
 }
 
 /// Returns the end of the decided slots: the later of the log's mark and the snapshot's end.
@@ -135,6 +140,9 @@ fn holes(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Vec<(Slot,
             holes.push((next, slot));
         }
         next = slot.next();
+    }
+    if next < state.mark() {
+        holes.push((next, state.mark()));
     }
     holes
 }
@@ -160,15 +168,17 @@ fn print_entries(
     Ok(())
 }
 
+/// Prints the chat messages in the archive, and those in the log below slot `end`.
 fn print_held(
     out: &mut impl Write,
     service: &ServiceSpec,
     executor: &Executor<BoxedMachine>,
     state: &AcceptorState,
+    end: Slot,
 ) -> io::Result<()> {
     let begin = begin(executor, state);
     print_entries(out, service, executor, begin)?;
-    for (slot, vote) in state.votes(begin) {
+    for (slot, vote) in state.votes(begin).take_while(|(slot, _)| *slot < end) {
         if let Some(request) = vote.command.request()
             && let Some(message) = (service.message_of_command)(&request.body)
         {
@@ -181,11 +191,11 @@ fn print_held(
 fn print_json(
     out: &mut impl Write,
     service: &ServiceSpec,
-    store: &Contents,
+    store: &ReadableLog,
     state: &AcceptorState,
     executor: &Executor<BoxedMachine>,
 ) -> io::Result<()> {
-    let (identity, recovery) = (store.identity(), store.recovery());
+    let (identity, recovery) = (&store.identity, store.recovery);
     let decided = decided(executor, state);
     let accepted = state.votes(decided).map(|(slot, vote)| {
         json!({
@@ -199,7 +209,8 @@ fn print_json(
         "cluster": identity.cluster,
         "node": identity.node.0,
         "incarnation": identity.incarnation.0,
-        "votes": state.is_fit(),
+        "votes": state.is_fit() && store.refusal().is_none(),
+        "corrupted": store.damage.as_ref().map(Damage::describe),
         "promised": state.promised().map(|b| json!({ "round": b.round, "owner": b.node.0 })),
         "decided": decided.0,
         "accepted": accepted.collect::<Vec<_>>(),
@@ -217,17 +228,20 @@ fn print_json(
 fn print_text(
     out: &mut impl Write,
     service: &ServiceSpec,
-    store: &Contents,
+    store: &ReadableLog,
     state: &AcceptorState,
     (executor, has_state): (&Executor<BoxedMachine>, bool),
     is_dropped: bool,
 ) -> io::Result<()> {
-    let (identity, recovery) = (store.identity(), store.recovery());
+    let (identity, recovery) = (&store.identity, store.recovery);
     let decided = decided(executor, state);
     let promised = state.promised().map_or("nothing".to_owned(), |b| format!("ballot {b}"));
     let cluster = identity.cluster.replace(crate::cluster::ALL_SUFFIX, " (all services)");
     writeln!(out, "store      node {} of cluster {cluster}", identity.node.0)?;
     writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
+    if let Some(damage) = &store.damage {
+        writeln!(out, "corrupted  {}", damage.describe())?;
+    }
     if !state.is_fit() {
         writeln!(out, "votes      not yet: this store replaces a lost store")?;
     }
@@ -284,7 +298,8 @@ mod tests {
         assert_eq!((state.mark(), decided(&executor, &state)), (Slot(2), Slot(5)));
         assert_eq!(holes(&executor, &state), []);
         let mut held = Vec::new();
-        print_held(&mut held, table::DEFAULT, &executor, &state).expect("a vector takes all");
+        print_held(&mut held, table::DEFAULT, &executor, &state, state.end())
+            .expect("a vector takes all");
         let held = String::from_utf8(held).expect("text");
         assert_eq!(held, "0 ann: 0\n1 ann: 1\n2 ann: 2\n3 ann: 3\n4 ann: 4\n");
     }

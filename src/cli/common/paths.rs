@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::exit::{Failure, Status};
 use crate::node::{self, Storage};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::storage::wal::{self, Contents};
+use crate::storage::wal::{self, ReadableLog};
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The name of the cluster file in a cluster's folder.
@@ -75,7 +75,7 @@ pub(crate) fn expand_stores(paths: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 /// Opens a store for a command that only reads it.
-pub(crate) fn read_store(path: &Path) -> Result<Storage<Contents, ReadOnlyArchive>, Failure> {
+pub(crate) fn read_store(path: &Path) -> Result<Storage<ReadableLog, ReadOnlyArchive>, Failure> {
     Storage::read(path).map_err(|error| unreadable_store(path, error))
 }
 

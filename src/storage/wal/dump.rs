@@ -6,14 +6,13 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
-
 use super::contents::Contents;
 use super::error::Error;
 use super::format::read_identity;
 use super::identity::Identity;
+use super::readable::{Damage, IntactGroup, intact_groups};
+use super::service;
 use super::store::refused;
-use super::{load, log_codec, service};
 use crate::paxos::Record;
 use crate::storage::disk::lock::Lock;
 
@@ -37,15 +36,6 @@ pub(crate) struct Commit {
     pub(crate) records: Vec<Record>,
 }
 
-/// The effect of a log's damage on its node.
-#[derive(Debug)]
-pub(crate) enum Damage {
-    /// The node starts, and fetches the lost slots from its peers.
-    Repairable,
-    /// The node refuses to start, with this error.
-    Fatal(Error),
-}
-
 impl LogDump {
     /// Reads the log of the store at `path`. Needs neither the archive nor the snapshots.
     ///
@@ -59,17 +49,21 @@ impl LogDump {
         // `Contents::read` reports it if this file is damaged.
         let service = service::read(path).ok().flatten();
         let damage = match Contents::read(path) {
-            Ok(contents) if contents.recovery().lost == 0 && !contents.recovery().is_salvaged => {
+            Ok(contents) if Damage::of_accepted(contents.recovery()).is_none() => {
                 let commits = commits_of(contents.records());
                 return Ok(LogDump { identity, service, commits, damage: None });
             }
             Ok(_) => Damage::Repairable,
-            Err(error @ Error::Damaged { .. }) => Damage::Fatal(error),
+            Err(Error::Damaged { path, what }) => Damage::Fatal { path, what },
             Err(error) => return Err(error),
         };
-        let fingerprint = identity.fingerprint();
-        let values = load::readable_values(path, fingerprint)?;
-        let commits = intact_commits(&values, fingerprint);
+        let commit = |IntactGroup { gap, group }| Commit {
+            number: group.number,
+            follows_gap: !gap.is_empty(),
+            records: group.records,
+        };
+        let (groups, _) = intact_groups(path, identity.fingerprint())?;
+        let commits = groups.into_iter().map(commit).collect();
         Ok(LogDump { identity, service, commits, damage: Some(damage) })
     }
 }
@@ -82,18 +76,4 @@ fn commits_of(records: &[(u64, Record)]) -> Vec<Commit> {
         records: records.iter().map(|(_, record)| record.clone()).collect(),
     };
     records.chunk_by(|(one, _), (next, _)| one == next).map(commit).collect()
-}
-
-/// Decodes the complete commits among these values, none of which is trimmed.
-fn intact_commits(values: &[(u64, Bytes)], fingerprint: u32) -> Vec<Commit> {
-    let groups = log_codec::complete_groups(values, fingerprint);
-    let records = groups.iter().flat_map(|(group, _)| &group.records);
-    let mut expected = records.map(log_codec::first_after).max().unwrap_or(0);
-    let mut commits = Vec::new();
-    for (group, end) in groups {
-        let follows_gap = group.number != expected;
-        expected = end;
-        commits.push(Commit { number: group.number, follows_gap, records: group.records });
-    }
-    commits
 }

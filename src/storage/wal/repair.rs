@@ -56,6 +56,12 @@ impl Summary {
         self.end
     }
 
+    /// Returns the record that stands for a gap right before the commit with this summary.
+    pub(super) fn as_lost(self) -> Record {
+        let Summary { end, accepted_in, commitments, irreplaceable: _ } = self;
+        Record::Lost { below: end, promised: None, accepted_in, pledges: commitments }
+    }
+
     fn add_record(&mut self, record: &Record) {
         match record {
             Record::Promised(_) => self.commitments += 1,
@@ -163,7 +169,7 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
 ///
 /// The gap may have raised the decided mark over such a slot. Releases before 0.7.0 recorded a vote
 /// below the mark too, and only the mark kept its command from replacing the decided one.
-fn void_doubtful_votes(groups: &mut [Group]) {
+pub(super) fn void_doubtful_votes(groups: &mut [Group]) {
     let mut below = Slot(0);
     for group in groups {
         below = below.max(group.lost_below());

@@ -158,7 +158,8 @@ fn check_not_replaced(logs: &[&StoreLog<'_>]) -> Result<(), Failed> {
 
 /// Checks that no peer has recorded more promises and votes of a store than the store holds.
 fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
-    for log in logs {
+    // The loss in an incomplete log is known, and its node refuses to vote.
+    for log in logs.iter().filter(|log| !log.is_incomplete) {
         let made = log.state().commitments();
         for other in logs {
             let reported = other.state().heard(log.node(), log.incarnation());

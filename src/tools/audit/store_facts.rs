@@ -9,12 +9,17 @@ use crate::paxos::{Ballot, Incarnation, NodeId, Record};
 impl Reader<'_> {
     /// Checks that the store may vote. Only a voting store can write the record at `at`.
     pub(super) fn check_may_vote(&self, at: usize) -> Result<(), Refuted> {
-        if self.log.state.is_fit() {
+        if self.log.state.is_fit() || self.may_have_missed_any_record() {
             return Ok(());
         }
         let why = "a replacement store voted before it had recovered its state from its peers";
         let born = |record: &Record| record.commitments().is_some();
         self.refute(Invariant::Suffrage, why.to_owned(), self.earlier(at, born), at)
+    }
+
+    /// Whether a gap since the last trim may have held an import, or a peer's newer store.
+    fn may_have_missed_any_record(&self) -> bool {
+        self.log.is_incomplete && !self.is_whole
     }
 
     /// Checks a record of imported recovery responses. A store imports them only once, before it
@@ -108,6 +113,10 @@ impl Reader<'_> {
             let newest = restated.iter().find(|(other, _)| *other == node);
             let newest = newest.map_or(Incarnation(0), |(_, restated)| *restated);
             self.check_incarnation(at, node, newest, "log compaction recorded")?;
+            // The facts about a replaced store end with it.
+            if newest > incarnation && self.log.is_incomplete {
+                continue;
+            }
             let response = Record::Testified { node, incarnation };
             if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(

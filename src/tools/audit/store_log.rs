@@ -16,6 +16,8 @@ pub struct StoreLog<'a> {
     pub(super) first_slot: Slot,
     /// The slot below which votes may have been lost, through damage or with a replaced store.
     lost_below: Slot,
+    /// Whether damage may have taken any record, even one that no repair could replace.
+    pub(super) is_incomplete: bool,
     pub(super) read: Read,
 }
 
@@ -53,10 +55,29 @@ impl<'a> StoreLog<'a> {
     /// Returns the first record that a correct acceptor could not have written.
     pub fn read(
         name: &str,
-        (node, incarnation): (NodeId, Incarnation),
+        store: (NodeId, Incarnation),
         records: &'a [(u64, Record)],
     ) -> Result<StoreLog<'a>, Refuted> {
-        let log = StoreLog {
+        Reader::new(StoreLog::unread(name, store, records)).read()
+    }
+
+    /// Like [`read`](StoreLog::read), for a log that is too damaged to vote from. Its end may be
+    /// lost, and each [`Record::Lost`] may stand for records of any kind.
+    pub(crate) fn read_incomplete(
+        name: &str,
+        store: (NodeId, Incarnation),
+        records: &'a [(u64, Record)],
+    ) -> Result<StoreLog<'a>, Refuted> {
+        let log = StoreLog::unread(name, store, records);
+        Reader::new(StoreLog { is_incomplete: true, lost_below: Slot(u64::MAX), ..log }).read()
+    }
+
+    fn unread(
+        name: &str,
+        (node, incarnation): (NodeId, Incarnation),
+        records: &'a [(u64, Record)],
+    ) -> StoreLog<'a> {
+        StoreLog {
             name: name.to_owned(),
             node,
             incarnation,
@@ -64,9 +85,9 @@ impl<'a> StoreLog<'a> {
             state: AcceptorState::default(),
             first_slot: Slot(0),
             lost_below: Slot(0),
+            is_incomplete: false,
             read: Read::default(),
-        };
-        Reader::new(log).read()
+        }
     }
 
     /// Sets the slot at which a restored cluster began. Earlier slots are not part of its log.

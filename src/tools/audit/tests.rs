@@ -332,6 +332,25 @@ fn a_trim_need_not_restate_damaged_records() {
     assert_eq!(proof.map(|proof| proof.slots), Ok(slots));
 }
 
+/// Fails if a gap in an incomplete log cannot hide an import or a peer's newer store, or if it
+/// excuses those in a repaired log. Also fails if a violation after the gap is missed.
+#[test]
+fn a_gap_in_an_incomplete_log_may_hide_any_record() {
+    let refuted = |records: &[Record]| {
+        let (store, records) = ((NodeId(0), Incarnation(STORE)), Store::of(0, records).records);
+        let logs =
+            [StoreLog::read, StoreLog::read_incomplete].map(|read| read("a", store, &records));
+        logs.map(|log| log.err().map(|refuted| refuted.invariant))
+    };
+    let gap = Record::Lost { below: Slot(0), promised: None, accepted_in: None, pledges: 1 };
+    let recovered = [status(0, false), gap.clone(), promised(1, 0)];
+    assert_eq!(refuted(&recovered), [Some(Invariant::Suffrage), None]);
+    let mut replaced = trimmed(vec![responded(1, 5), met(1, 6)], 0);
+    replaced[1] = gap.clone();
+    assert_eq!(refuted(&replaced), [Some(Invariant::A3), None]);
+    assert_eq!(refuted(&[promised(2, 0), gap, promised(1, 0)]), [Some(Invariant::A1); 2]);
+}
+
 /// Fails if the audit accepts a store whose node is known to have a newer one.
 #[test]
 fn a_store_that_was_replaced_is_not_audited() {

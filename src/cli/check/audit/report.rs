@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::cli::common::table::table;
 use crate::paxos::{Digest, Slot};
 use crate::rsm::Extent;
+use crate::storage::wal::Damage;
 use crate::text::terminal::harmless;
 use crate::tools::audit::{Exhibit, FULLY_PROVED, Invariant, Proof, Refuted, StoreLog};
 
@@ -18,6 +19,10 @@ pub(super) struct Row {
     decided: Slot,
     trimmed: Slot,
     replayed: Option<AppliedState>,
+    /// The effect of the corruption in the log, if there is any.
+    corrupted: Option<String>,
+    /// Whether the log may lack any record, so that its node cannot start.
+    is_incomplete: bool,
 }
 
 /// The state that results from replaying the log on top of the snapshot.
@@ -29,7 +34,7 @@ struct AppliedState {
 
 impl Row {
     /// Creates the row from a store's log, without the applied state.
-    pub(super) fn of(log: &StoreLog<'_>) -> Row {
+    pub(super) fn of(log: &StoreLog<'_>, damage: Option<&Damage>) -> Row {
         let state = log.state();
         Row {
             store: log.name().to_owned(),
@@ -40,6 +45,8 @@ impl Row {
             decided: state.mark(),
             trimmed: state.trimmed(),
             replayed: None,
+            corrupted: damage.map(Damage::describe),
+            is_incomplete: matches!(damage, Some(Damage::Fatal { .. })),
         }
     }
 
@@ -54,9 +61,14 @@ impl Row {
 pub(super) fn text(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
     let header =
         ["STORE", "NODE", "RECORDS", "PROMISED", "DECIDED", "TRIMMED", "APPLIED", "LINES", "STATE"];
-    let stores = table(&header, rows.iter().map(cells));
+    let corruption = |row: &Row| {
+        let line = format!("{}: the log is corrupted: {}", row.store, row.corrupted.as_ref()?);
+        Some(format!("\n{}", harmless(line.as_bytes())))
+    };
+    let corruptions = String::from_iter(rows.iter().filter_map(corruption));
+    let stores = table(&header, rows.iter().map(cells)) + &corruptions;
     match outcome {
-        Ok(proof) => format!("{stores}\n{}\n{}", proved(proof), verdict(proof)),
+        Ok(proof) => format!("{stores}\n{}\n{}", proved(proof), verdict(rows, proof)),
         Err(refuted) => {
             let shown: Vec<String> =
                 refuted.exhibits.iter().map(|it| format!("\n  {it}")).collect();
@@ -171,9 +183,9 @@ fn count(number: u64, what: &str) -> String {
 }
 
 /// Returns the verdict if no invariant is violated.
-fn verdict(proof: &Proof) -> String {
+fn verdict(rows: &[Row], proof: &Proof) -> String {
     let stores = format!("{} of {} members", count(proof.stores, "store"), proof.members);
-    if let Some(why) = inconclusive(proof) {
+    if let Some(why) = inconclusive(rows, proof) {
         return format!("inconclusive: {why}");
     }
     match (proof.slots.undecided, proof.unchecked.total()) {
@@ -187,8 +199,13 @@ fn verdict(proof: &Proof) -> String {
     }
 }
 
-/// Explains why an audit without a violation still fails: a message may be lost.
-pub(super) fn inconclusive(proof: &Proof) -> Option<String> {
+/// Explains why an audit without a violation still fails: a record or a message may be lost.
+pub(super) fn inconclusive(rows: &[Row], proof: &Proof) -> Option<String> {
+    let incomplete = rows.iter().filter(|row| row.is_incomplete).count() as u64;
+    if incomplete > 0 {
+        let logs = count(incomplete, "corrupted log");
+        return Some(format!("the intact records violate no invariant, but {logs} may lack votes"));
+    }
     let missing = proof.unchecked.on_no_store;
     (missing > 0).then(|| {
         format!("{} found on none of the given stores", count(missing, "acknowledged message"))
@@ -210,6 +227,7 @@ pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
             "applied": replayed.map(|it| it.applied.0),
             "lines": replayed.map(|it| it.lines),
             "state": replayed.map(|it| &it.state),
+            "corrupted": row.corrupted,
         })
     };
     let proof = outcome.as_ref().ok();
@@ -219,7 +237,7 @@ pub(super) fn json(rows: &[Row], outcome: &Result<Proof, Refuted>) -> String {
     };
     let verdict = match proof {
         None => "refuted",
-        Some(proof) if inconclusive(proof).is_some() => "inconclusive",
+        Some(proof) if inconclusive(rows, proof).is_some() => "inconclusive",
         Some(_) => "proved",
     };
     json!({

@@ -12,7 +12,8 @@ use crate::cli::common::paths;
 use crate::node;
 use crate::paxos::{Ballot, Command, Record, Slot};
 use crate::services::table::ServiceSpec;
-use crate::storage::wal::dump::{Commit, Damage, LogDump};
+use crate::storage::wal::dump::{Commit, LogDump};
+use crate::storage::wal::{self, Damage};
 
 /// One line of the output: a record, or one slot of a record that holds commands.
 #[derive(Default, Serialize)]
@@ -52,11 +53,11 @@ pub(super) fn run(store: &Path, json: bool) -> Result<(), Failure> {
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
     match dump.damage {
         None => Ok(()),
-        Some(Damage::Fatal(error)) => Err(unreadable(error)),
+        Some(Damage::Fatal { path, what }) => Err(unreadable(wal::Error::Damaged { path, what })),
         Some(Damage::Repairable) => {
             let line = format!(
-                "{}: the write-ahead log is corrupted, but only in slots that are already \
-                 decided. When the node starts, it fetches these slots from its peers",
+                "{}: the write-ahead log is corrupted, but any lost slots are already decided. \
+                 When the node starts, it fetches these slots from its peers",
                 store.display()
             );
             Err(Failure::new(Status::Disk, line))
