@@ -46,8 +46,8 @@ pub enum Error<E> {
     #[error(
         "slots {}..{} of the log are corrupted, and no other member has them. Keep this store \
          directory, and create a new cluster from a backup: `{PROGRAM} restore BACKUP -f FILE --id \
-         ID --store DIR`. To print the messages that are still in the store, run `{PROGRAM} \
-         inspect --held STORE`",
+         ID --store DIR`. To back up everything else that is in the store, run `{PROGRAM} backup \
+         --from-store STORE --accept-loss --to BACKUP`",
         .0.start, .0.end
     )]
     LostSlots(Range<Slot>),

@@ -309,6 +309,20 @@ impl SessionTable {
         Outcome::Applied(slot, reply)
     }
 
+    /// Counts the earlier requests of this request's session as applied, unless it has ended.
+    pub(super) fn skip_to(&mut self, request: &Request) {
+        let previous = request.number.0.saturating_sub(1);
+        if previous == 0 || self.has_ended(request.client) {
+            return;
+        }
+        let session = self.table.entry(request.client).or_insert_with(|| {
+            let session = Session { ttl_ms: request.ttl_ms, ..Session::default() };
+            self.usage.add(&session);
+            session
+        });
+        session.last = session.last.max(previous);
+    }
+
     /// Ends a leased session in this slot and returns its time to live. Later requests of the
     /// session are not applied. Returns `None` if there is no such session or it lives forever.
     pub(super) fn end(&mut self, slot: Slot, client: ClientId) -> Option<u64> {

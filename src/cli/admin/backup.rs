@@ -28,8 +28,10 @@ use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, s
 /// If a majority of the stores are lost, use --from-store to create a backup from the remaining
 /// stores. That backup contains the commands that they know to be decided, and the accepted
 /// commands that a new leader would adopt. With less than a majority of the stores, acknowledged
-/// writes may be missing. If part of the history is missing from all stores, the backup can contain
-/// only the history after that part. In both cases, the command fails unless you pass
+/// writes may be missing. A store whose log is too corrupted to start from contributes what is
+/// intact, but does not count toward the majority. The backup omits commands that are corrupted in
+/// all stores. If part of the history is missing from all stores, the backup can contain only the
+/// history after that part. If anything may be missing, the command fails unless you pass
 /// --accept-loss. See docs/lost-majority.md.
 ///
 /// The file gets its final name only after it is complete and fsynced. An existing file is never

@@ -112,6 +112,12 @@ impl<M: StateMachine> Executor<M> {
         true
     }
 
+    /// Lets this request be applied although earlier requests of its session are lost. No replica
+    /// does so, so the state is then only good for a new cluster.
+    pub(crate) fn skip_lost_requests(&mut self, next: &Request) {
+        self.state.sessions.skip_to(next);
+    }
+
     fn cut(&mut self, slot: Slot, cut: Cut) {
         self.state.retention.cut(cut);
         let first = cut.first;

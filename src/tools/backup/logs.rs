@@ -3,7 +3,8 @@
 //!
 //! Values are taken from every log, even from a learner, a removed member or an old disk image: a
 //! decided value never changes, and higher ballots adopt it (P2c). Such logs do not count towards a
-//! majority, because they may lack votes of their members.
+//! majority, because they may lack votes of their members. The same holds for a log that is too
+//! corrupted to vote from, except that its gaps limit what its votes prove (see [`Logs::adopt`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,10 @@ use crate::storage::wal::Identity;
 pub(crate) const NOTHING_IN_COMMON: &str = "their logs have no commands or store IDs in common. \
     This can also happen if a store's member was removed or cannot vote yet; omit such a store";
 
+/// The maximum number of slots that a backup fills in place of corrupted ones. A log that has lost
+/// the record of its trim seems to lack all earlier slots, however many there were.
+const FILLED_SLOTS_MAX: u64 = 1 << 20;
+
 /// The log of one store.
 #[derive(Debug)]
 pub(crate) struct Log {
@@ -26,6 +31,17 @@ pub(crate) struct Log {
     pub(crate) name: String,
     pub(crate) identity: Identity,
     pub(crate) state: AcceptorState,
+    /// The effect of corruption on the log, if there is any.
+    pub(crate) loss: Option<Loss>,
+}
+
+/// What a log has lost to corruption.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Loss {
+    /// The slot below which gaps may have taken or voided votes.
+    pub(super) below: Slot,
+    /// Whether the log may lack a promise or an undecided vote, so that its node refuses to start.
+    pub(super) is_fatal: bool,
 }
 
 /// The logs of one cluster; at least one.
@@ -36,6 +52,21 @@ impl Log {
     /// The command that this log holds as decided in a slot.
     fn decided(&self, slot: Slot) -> Option<&Command> {
         self.state.vote(slot).filter(|_| slot < self.state.mark()).map(|vote| &vote.command)
+    }
+
+    /// Whether corruption explains that this log lacks a decided slot.
+    fn has_lost(&self, slot: Slot) -> bool {
+        let slots = |loss: Loss| self.state.trimmed()..self.state.mark().max(loss.below);
+        self.loss.is_some_and(|loss| slots(loss).contains(&slot))
+    }
+
+    /// Whether a gap may have taken votes for this slot or a later one.
+    fn has_gap_from(&self, slot: Slot) -> bool {
+        self.loss.is_some_and(|loss| loss.below > slot)
+    }
+
+    fn cannot_vote(&self) -> bool {
+        self.loss.is_some_and(|loss| loss.is_fatal)
     }
 
     /// The newest incarnation of each node that this log records, including the store's own.
@@ -123,11 +154,66 @@ impl Logs {
         self.0.iter().flat_map(|log| log.state.votes(Slot(0))).map(|(_, vote)| &vote.command)
     }
 
-    /// Returns the decided commands from a slot up to the highest decided mark.
-    pub(super) fn decided(&self, from: Slot) -> Result<Vec<&Command>, StoresError> {
+    /// Whether any log is corrupted.
+    pub(super) fn has_loss(&self) -> bool {
+        self.0.iter().any(|log| log.loss.is_some())
+    }
+
+    /// Whether any log is too corrupted to vote from.
+    pub(super) fn has_fatal_loss(&self) -> bool {
+        self.0.iter().any(Log::cannot_vote)
+    }
+
+    /// Returns the decided commands from a slot up to the highest decided mark. A slot that no log
+    /// holds as decided is an error, unless corruption explains it and it is not below
+    /// `tolerated_from`. Such a slot is `None`.
+    pub(super) fn decided(
+        &self,
+        from: Slot,
+        tolerated_from: Option<Slot>,
+    ) -> Result<Vec<Option<&Command>>, StoresError> {
         let end = self.0.iter().map(|log| log.state.mark()).max().unwrap_or_default();
-        let held = |slot| self.0.iter().find_map(|log| log.decided(slot));
-        (from.0..end.0).map(Slot).map(|slot| held(slot).ok_or_else(|| self.gap(slot))).collect()
+        let mut commands = Vec::new();
+        let mut lost = 0;
+        for slot in (from.0..end.0).map(Slot) {
+            let held = self.0.iter().find_map(|log| log.decided(slot));
+            if held.is_none() {
+                lost += 1;
+                let is_tolerated = tolerated_from.is_some_and(|first| slot >= first)
+                    && self.0.iter().any(|log| log.has_lost(slot));
+                if !is_tolerated {
+                    return Err(self.gap(slot));
+                }
+                if lost > FILLED_SLOTS_MAX {
+                    let first = commands.iter().position(Option::is_none).unwrap_or_default();
+                    return Err(self.gap(from.plus(first as u64)));
+                }
+            }
+            commands.push(held);
+        }
+        Ok(commands)
+    }
+
+    /// Returns the command of a decided slot from the votes of intact logs, if those are a majority
+    /// of the slot's `voters`. The vote with the highest ballot is then the decided one (P2c).
+    pub(super) fn chosen(
+        &self,
+        slot: Slot,
+        voters: &[NodeId],
+        configuration: u32,
+    ) -> Option<&Command> {
+        let intact = self.0.iter().filter(|log| {
+            let has_slot = log.loss.is_none() && log.state.trimmed() <= slot;
+            has_slot && self.disqualification(log, voters).is_none()
+        });
+        let nodes = BTreeSet::from_iter(intact.clone().map(|log| log.identity.node));
+        if nodes.len() * 2 <= voters.len() {
+            return None;
+        }
+        let votes = intact.filter_map(|log| log.state.vote(slot));
+        let votes =
+            votes.filter(|it| it.ballot.is_some_and(|it| it.configuration() == configuration));
+        votes.max_by_key(|vote| vote.ballot).map(|vote| &vote.command)
     }
 
     /// Builds the error for the missing decided slots that begin at `from`.
@@ -151,28 +237,62 @@ impl Logs {
 
     /// Returns the commands that a leader of this configuration would propose after phase 1 with
     /// these logs, if every slot below `mark` is decided.
+    ///
+    /// A scout drops all votes below the highest ballot, because a log of that ballot has every
+    /// command that may be decided. A log with a gap from `mark` on may not, and would hide the
+    /// acknowledged writes in the other logs. So its votes only add to the result of the others.
     pub(super) fn adopt(&self, mark: Slot, configuration: u32) -> Vec<Command> {
         // A store may be in an earlier or later configuration, so its own promise is not used.
         let counts = |ballot: &Ballot| ballot.configuration() >= configuration;
         let ballot = Ballot::lowest(configuration);
+        let accepted_in = |log: &Log| log.state.chain().map(|chain| chain.ballot).filter(counts);
         let mut scout = Scout::new(ballot, self.0.len(), Slot(0));
+        let mut beside_gaps = Vec::new();
         // The index serves as the node id, because one node may have several stores here.
-        for (position, Log { identity, state, .. }) in (0..).zip(&self.0) {
+        for (position, log @ Log { identity, state, .. }) in (0..).zip(&self.0) {
             let accepted = state.votes(mark).filter_map(|(slot, vote)| {
                 let ballot = vote.ballot.filter(counts)?;
                 Some(PValue { ballot, slot, command: vote.command.clone() })
             });
-            let promise = Promise {
+            let mut promise = Promise {
                 ballot,
                 mark,
-                accepted_in: state.chain().map(|chain| chain.ballot).filter(counts),
+                accepted_in: accepted_in(log),
                 accepted: accepted.collect(),
                 pledges: state.commitments(),
                 seal: Seal { incarnation: identity.incarnation, known: Vec::new() },
             };
+            if log.has_gap_from(mark) {
+                promise.accepted_in = None;
+                beside_gaps.append(&mut promise.accepted);
+            }
             scout.on_promise(NodeId(position), promise);
         }
-        scout.adopt().up_to_change().commands
+        let mut adopted = scout.adopt();
+        // A vote in the adopted ballot or a later one never contradicts a decided command (P2c).
+        let whole = self.0.iter().filter(|log| !log.has_gap_from(mark));
+        let highest = whole.filter_map(accepted_in).max();
+        beside_gaps
+            .retain(|it| Some(it.ballot) >= highest && it.slot.since(mark) < FILLED_SLOTS_MAX);
+        beside_gaps.sort_by_key(|vote| vote.ballot);
+        for PValue { slot, command, .. } in beside_gaps {
+            let at = slot.since(mark) as usize;
+            adopted.commands.resize(adopted.commands.len().max(at + 1), Command::Noop);
+            adopted.commands[at] = command;
+        }
+        adopted.up_to_change().commands
+    }
+
+    /// Returns the evidence that the members have changed after this configuration, if a corrupted
+    /// log has any. That log may have lost the list of the new members.
+    pub(super) fn later_configuration(&self, configuration: u32) -> Option<String> {
+        let is_later = |ballot: Ballot| ballot.configuration() > configuration;
+        let mut corrupted = self.0.iter().filter(|log| log.cannot_vote());
+        let log = corrupted.find(|log| log.state.promised().is_some_and(is_later))?;
+        Some(format!(
+            "{} shows a membership change that no store has an intact record of",
+            log.name
+        ))
     }
 
     /// Returns the evidence that slots from `end` on are decided, if any. A node may record a later
@@ -223,6 +343,8 @@ impl Logs {
         let mut states = self.0.iter().map(|other| &other.state);
         if !voters.contains(&node) {
             Some("its node is not a voting member")
+        } else if log.cannot_vote() {
+            Some("its write-ahead log is corrupted")
         } else if !log.state.is_fit() || log.state.commitments() == 0 {
             Some("it contains no votes")
         } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
@@ -245,7 +367,20 @@ mod tests {
 
     fn log(node: u16, records: impl IntoIterator<Item = Record>) -> Log {
         let identity = Identity::new("room", NodeId(node), Incarnation(1));
-        Log { name: format!("s{node}"), identity, state: AcceptorState::replay(records) }
+        Log {
+            name: format!("s{node}"),
+            identity,
+            state: AcceptorState::replay(records),
+            loss: None,
+        }
+    }
+
+    /// A log that cannot vote, with a gap below this slot between two lists of records.
+    fn corrupted(node: u16, before: Vec<Record>, below: u64, after: Vec<Record>) -> Log {
+        let (below, accepted_in) = (Slot(below), Some(ballot(2, 1)));
+        let gap = Record::Lost { below, promised: None, accepted_in, pledges: 9 };
+        let loss = Some(Loss { below, is_fatal: true });
+        Log { loss, ..log(node, [before, vec![gap], after].concat()) }
     }
 
     fn learned(slots: std::ops::Range<u64>) -> Record {
@@ -278,9 +413,10 @@ mod tests {
         let witness = |from| log(1, [trimmed(from), learned(from..6)]);
         let logs = Logs(vec![behind(), witness(3)]);
         let all: Vec<Command> =
-            logs.decided(Slot(1)).expect("whole").into_iter().cloned().collect();
+            logs.decided(Slot(1), None).expect("whole").into_iter().flatten().cloned().collect();
         assert_eq!(all, (1..6).map(command).collect::<Vec<_>>());
-        let refusal = |logs| Logs(logs).decided(Slot(0)).expect_err("a gap").to_string();
+        let refusal =
+            |logs| Logs(logs).decided(Slot(0), Some(Slot(0))).expect_err("a gap").to_string();
         let why = refusal(vec![behind(), witness(4)]);
         assert!(why.contains("slots 3..4 were decided") && why.contains("omit s1"), "{why}");
         let why = refusal(vec![witness(4)]);
@@ -296,6 +432,38 @@ mod tests {
         let new = log(0, runs.map(|(slot, it)| accepted(ballot(2, 1), slot, &[command(it)])));
         let adopted = Logs(vec![old, new]).adopt(Slot(1), 0);
         assert_eq!(adopted, [command(6), Command::Noop, command(7)]);
+    }
+
+    /// Fails if the ballot of a corrupted log hides the votes of intact logs, if its intact votes
+    /// are ignored, or if they replace those of a higher ballot.
+    #[test]
+    fn votes_beside_a_gap_only_add_to_the_adopted_commands() {
+        let adopted = |round| {
+            let intact = log(0, [accepted(ballot(round, 0), 0, &[0, 1, 2].map(command))]);
+            let after = vec![accepted(ballot(2, 1), 2, &[7, 8].map(command))];
+            Logs(vec![intact, corrupted(1, Vec::new(), 2, after)]).adopt(Slot(0), 0)
+        };
+        assert_eq!(adopted(1), [0, 1, 7, 8].map(command));
+        assert_eq!(adopted(3), [0, 1, 2].map(command));
+    }
+
+    /// Fails if a log that has lost its trim makes the backup fill every slot of a long history.
+    #[test]
+    fn the_number_of_filled_slots_is_limited() {
+        let far = 1 << 40;
+        let logs = Logs(vec![corrupted(0, Vec::new(), far, vec![learned(far..far + 1)])]);
+        let gap = logs.decided(Slot(0), Some(Slot(0)));
+        assert!(
+            matches!(gap, Err(StoresError::Gap { slots, .. }) if slots == (Slot(0)..Slot(far)))
+        );
+    }
+
+    /// Fails if a majority of the old members is enough, although a corrupted log has later votes.
+    #[test]
+    fn a_ballot_reveals_a_lost_membership_change() {
+        let after = vec![Record::Promised(Ballot::lowest(1))];
+        let logs = Logs(vec![corrupted(0, Vec::new(), 0, after)]);
+        assert!(logs.later_configuration(0).is_some() && logs.later_configuration(1).is_none());
     }
 
     /// Fails if a vote from an earlier configuration is adopted in a slot of a later one, or if a
@@ -327,6 +495,7 @@ mod tests {
             (vec![], log(0, [voted()]), "is not a majority"),
             (vec![], log(3, [voted()]), "its node is not a voting member"),
             (vec![], log(1, []), "it contains no votes"),
+            (vec![], corrupted(1, vec![voted()], 0, vec![]), "its write-ahead log is corrupted"),
             (
                 vec![],
                 log(1, [Record::Standing { pledges: 1, votes: false }]),

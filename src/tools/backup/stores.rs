@@ -4,7 +4,8 @@
 //! and then the accepted commands that a new leader would adopt, since these may be acknowledged.
 //! Damaged entries of that snapshot's archive come from the other stores. If those lack one too,
 //! the next older snapshot is tried, and finally the empty state, in case the logs are untrimmed.
-//! As a last resort, the backup has the whole state, but only the history after the lost entries.
+//! Failing that, the backup has the whole state, but only the history after the lost entries.
+//! As a last resort, it omits the decided commands that are corrupted in every log.
 
 use std::cmp::Reverse;
 use std::io;
@@ -16,7 +17,7 @@ use super::combined::CombinedArchive;
 use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
 use super::log_time::now_ms;
-use super::logs::{Log, Logs};
+use super::logs::{Log, Logs, Loss};
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
 use crate::cluster::{Cluster, Service, describe_mismatch};
@@ -31,12 +32,16 @@ use crate::rsm::{
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::storage::wal::{self, Contents};
+use crate::storage::wal::{self, Contents, Damage, ReadableLog};
+use crate::text;
 
 const LOG_TARGET: &str = "indelible::backup::stores";
 
 /// The size of a page of the archive in the backup, in bytes.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
+
+/// The maximum number of slot ranges in one message.
+const RANGES_MAX: usize = 20;
 
 /// The stopped stores of one cluster. Their files stay unchanged, and no node can start on them
 /// until this value is dropped.
@@ -50,13 +55,15 @@ pub struct Stores {
     /// The initial members of the cluster, if they are known.
     first_voters: Option<Vec<NodeId>>,
     /// The stores, whose locks keep nodes from starting.
-    contents: Vec<Contents>,
+    contents: Vec<ReadableLog>,
     /// The folder of each store, and the fingerprint of its files.
     folders: Vec<(PathBuf, u32)>,
     /// Whether the backup leaves out hidden text and deleted topics.
     erases: bool,
     /// Whether a backup is written although it may lack acknowledged writes.
     accepts_loss: bool,
+    /// The slot from which corrupted commands may be omitted, once nothing else has worked.
+    omits_from: Option<Slot>,
 }
 
 /// A finished backup from stores.
@@ -72,7 +79,7 @@ pub struct Recovered {
     /// The size of the file in bytes.
     pub bytes: u64,
     /// The reason why acknowledged writes may be missing: the stores are no majority, have only
-    /// old copies of their logs, or have all lost a part of the history.
+    /// old copies of their logs, or have all lost decided slots or a part of the history.
     pub incomplete: Option<String>,
     pub(crate) erased: Erased,
 }
@@ -87,7 +94,7 @@ pub enum StoresError {
     /// A store is in use, or cannot be read.
     #[error(transparent)]
     Store(wal::Error),
-    /// The log of a store has lost values that may have been votes.
+    /// The file that names the node or the service of a store is corrupted.
     #[error("{}: the store is corrupted: {what}. Retry without this store", path.display())]
     Damaged {
         /// The path of the store.
@@ -160,21 +167,34 @@ impl<E: Into<StoresError>> From<E> for Failed {
 }
 
 impl Stores {
-    /// Reads the stores in these folders, which may be read-only.
+    /// Reads the stores in these folders, which may be read-only. A corrupted log is used as far as
+    /// it is intact. If its node cannot start from it, the store does not count toward a majority.
     ///
     /// # Errors
     ///
-    /// If a store is missing, in use or has a damaged log, or if the stores' clusters differ.
+    /// If a store is missing, in use or cannot be identified, or if the stores' clusters differ.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
         let mut stores = Vec::new();
         let mut locks = Vec::new();
         let mut folders = Vec::new();
         for path in paths.iter().map(AsRef::as_ref) {
-            let contents = Contents::read(path)?;
-            let identity = contents.identity().clone();
+            let contents = ReadableLog::read(path)?;
+            let identity = contents.identity.clone();
             let archive = ReadOnlyArchive::open_damaged(path, identity.fingerprint());
             folders.push((path.to_owned(), identity.fingerprint()));
-            let log = Log { name: path.display().to_string(), identity, state: contents.state() };
+            let name = path.display().to_string();
+            if let Some(damage @ Damage::Fatal { .. }) = &contents.damage {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "using only the intact records of {name}, whose log is corrupted: {}",
+                    damage.describe()
+                );
+            }
+            let loss = contents.damage.as_ref().map(|damage| Loss {
+                below: contents.lost_below(),
+                is_fatal: matches!(damage, Damage::Fatal { .. }),
+            });
+            let log = Log { name, identity, state: contents.state(), loss };
             stores.push((log, archive));
             locks.push(contents);
         }
@@ -187,18 +207,10 @@ impl Stores {
         stores: Vec<(Log, Result<ReadOnlyArchive, ArchiveError>)>,
         first_voters: Option<Vec<NodeId>>,
     ) -> Result<Stores, StoresError> {
-        let (mut logs, mut snapshots, mut read_error) = (Vec::new(), Vec::new(), None);
-        let files = stores.iter().filter_map(|(_, archive)| archive.as_ref().ok()?.files());
-        let files: Arc<[Repairer]> = files.collect();
-        for (log, archive) in stores {
-            match archive.and_then(|archive| snapshots_in(&archive, &files)) {
-                Ok(found) => snapshots
-                    .extend(found.into_iter().map(|files| (PathBuf::from(&log.name), files))),
-                Err(error) => skip(Path::new(&log.name), &error, &mut read_error),
-            }
-            logs.push(log);
-        }
-        snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
+        let (logs, archives): (Vec<Log>, Vec<_>) = stores.into_iter().unzip();
+        let paths = logs.iter().map(|log| PathBuf::from(&log.name));
+        let mut read_error = None;
+        let snapshots = newest_first(paths.zip(archives).collect(), &mut read_error);
         let logs = Logs::of_one_cluster(logs)?;
         Ok(Stores {
             logs,
@@ -209,6 +221,7 @@ impl Stores {
             folders: Vec::new(),
             erases: false,
             accepts_loss: true,
+            omits_from: None,
         })
     }
 
@@ -227,7 +240,7 @@ impl Stores {
     /// Returns the incarnation of each store, in the order of the folders.
     #[cfg(feature = "cli")]
     pub(crate) fn incarnations(&self) -> impl Iterator<Item = crate::paxos::Incarnation> {
-        self.contents.iter().map(|contents| contents.identity().incarnation)
+        self.contents.iter().map(|contents| contents.identity.incarnation)
     }
 
     /// Checks that the stores belong to `cluster`. Stores of release 0.1.0 do not record their
@@ -262,7 +275,8 @@ impl Stores {
     /// The name of the service that any of the stores records. The empty name counts last, because
     /// the service may have got its name after a store was last used.
     fn recorded_service(&self) -> Option<&str> {
-        self.contents.iter().filter_map(Contents::service).min_by_key(|name| name.is_empty())
+        let names = self.contents.iter().filter_map(|contents| contents.service.as_deref());
+        names.min_by_key(|name| name.is_empty())
     }
 
     /// Looks up the stores' service among the built-in services.
@@ -299,8 +313,9 @@ impl Stores {
         let (mut executor, recovered) = self.recover(machine)?;
         // Only a majority proves that a cluster has decided nothing.
         if executor.applied() == Slot(0) && recovered.incomplete.is_some() {
-            let line = "the stores contain no commands; they may have been recreated after a disk \
-                        loss. Pass a surviving store, or restore an earlier backup";
+            let line = "the stores contain no commands; they may be corrupted, or have been \
+                        recreated after a disk loss. Pass a surviving store, or restore an \
+                        earlier backup";
             return Err(StoresError::Mismatch(line.to_owned()));
         }
         if let Some(why) = &recovered.incomplete
@@ -330,10 +345,31 @@ impl Stores {
         Ok(Recovered { bytes: file.finish()?, erased, ..recovered })
     }
 
-    /// Returns the state and the archive for the backup, from the newest snapshot that is usable.
+    /// Returns the state and the archive for the backup.
     pub(crate) fn recover<M: StateMachine>(
         &mut self,
         machine: impl Fn() -> M,
+    ) -> Result<(Executor<M>, Recovered), StoresError> {
+        match self.recover_from_newest(&machine) {
+            Err(StoresError::Gap { .. }) if self.logs.has_loss() => (),
+            result => return result,
+        }
+        // A replay moves the end of its archive, so the second attempt needs fresh views.
+        let open = |(path, fingerprint): &(PathBuf, u32)| {
+            (path.clone(), ReadOnlyArchive::open_damaged(path, *fingerprint))
+        };
+        self.snapshots =
+            newest_first(self.folders.iter().map(open).collect(), &mut self.read_error);
+        // A state that lacks commands is worse than a snapshot that has them and lacks history.
+        let newest = self.snapshots.first().map(|(_, files)| files.snapshots[0].0);
+        self.omits_from = Some(newest.unwrap_or_default());
+        self.recover_from_newest(&machine)
+    }
+
+    /// Returns the state and the archive from the newest snapshot that is usable.
+    fn recover_from_newest<M: StateMachine>(
+        &mut self,
+        machine: &impl Fn() -> M,
     ) -> Result<(Executor<M>, Recovered), StoresError> {
         let mut first_gap = None;
         // The default is the empty state.
@@ -420,22 +456,44 @@ impl Stores {
         }
         let snapshot_end = executor.applied();
         let mut members = self.logs.members_at(snapshot_end);
-        for command in self.logs.decided(snapshot_end)? {
-            apply(&mut executor, command, lost)?;
+        let mut omitted = Vec::new();
+        for held in self.logs.decided(snapshot_end, self.omits_from)? {
+            let slot = executor.applied();
+            let command = held
+                .or_else(|| self.logs.chosen(slot, &self.voters(members)?, configuration(members)));
+            if command.is_none() {
+                omitted.push(slot);
+            }
+            let command = command.unwrap_or(&Command::Noop);
+            apply(&mut executor, command, lost, &omitted)?;
             members = command.members().or(members);
         }
         let decided = executor.applied();
-        let adopted = self.logs.adopt(decided, members.map_or(0, |members| members.number));
+        let adopted = self.logs.adopt(decided, configuration(members));
         for command in &adopted {
-            apply(&mut executor, command, lost)?;
+            apply(&mut executor, command, lost, &omitted)?;
         }
         executor.cut_lost(lost);
         // An accepted reconfiguration may be decided, and the new members may have decided more.
+        let next_members = adopted.last().and_then(Command::members);
         let mut incomplete = self
             .minority(members)
-            .or_else(|| self.minority(Some(adopted.last()?.members()?)))
+            .or_else(|| self.minority(Some(next_members?)))
             .or_else(|| self.logs.decided_beyond(executor.applied()))
+            .or_else(|| self.logs.later_configuration(configuration(next_members.or(members))))
             .or_else(|| self.logs.older_than_snapshot(snapshot_end));
+        if self.logs.has_fatal_loss()
+            && let Some(why) = &mut incomplete
+        {
+            *why += &format!(". This affects the slots from {decided} on");
+        }
+        if !omitted.is_empty() {
+            let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
+            let slots = describe_slots(&omitted);
+            incomplete = Some(format!(
+                "no store has an intact copy of the decided {slots}, which the backup omits{more}"
+            ));
+        }
         if has_loss {
             let first = executor.archive().first();
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
@@ -465,9 +523,14 @@ impl Stores {
         Ok(custom_service(listed, name).unwrap_or(listed.name))
     }
 
+    /// The voters among `members`, or the initial members for `None`, if those are known.
+    fn voters(&self, members: Option<&Members>) -> Option<Vec<NodeId>> {
+        members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone())
+    }
+
     /// Explains why the stores are not a majority of `members` (the initial members for `None`).
     fn minority(&self, members: Option<&Members>) -> Option<String> {
-        match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
+        match self.voters(members) {
             Some(voters) => self.logs.minority(&voters),
             None => Some(
                 "the cluster file is needed to check that these stores come from a \
@@ -478,12 +541,35 @@ impl Stores {
     }
 }
 
+/// The number of a configuration; `None` stands for the initial members.
+fn configuration(members: Option<&Members>) -> u32 {
+    members.map_or(0, |members| members.number)
+}
+
+/// Returns `slot 1` or `slots 1, 3-5`, for slots in ascending order.
+fn describe_slots(slots: &[Slot]) -> String {
+    let range = |run: &[Slot]| text::inclusive(run[0].0..run[0].0 + run.len() as u64);
+    let mut ranges = Vec::from_iter(slots.chunk_by(|one, next| one.next() == *next).map(range));
+    if ranges.len() > RANGES_MAX {
+        ranges.truncate(RANGES_MAX);
+        ranges.push(format!("and more ({} in total)", slots.len()));
+    }
+    format!("slot{} {}", if slots.len() == 1 { "" } else { "s" }, ranges.join(", "))
+}
+
 /// Applies the next command, unless it activates a version that the state machine does not know.
 fn apply<M: StateMachine>(
     executor: &mut Executor<M>,
     command: &Command,
     lost: Extent,
+    omitted: &[Slot],
 ) -> Result<(), Failed> {
+    // A session would otherwise wait for its omitted request, and ignore all later ones.
+    if !omitted.is_empty()
+        && let Some(request) = command.request()
+    {
+        executor.skip_lost_requests(request);
+    }
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
@@ -492,6 +578,24 @@ fn apply<M: StateMachine>(
         }
     }
     Ok(())
+}
+
+/// Returns the intact snapshots of these stores, newest first, and saves the first I/O error.
+fn newest_first(
+    archives: Vec<(PathBuf, Result<ReadOnlyArchive, ArchiveError>)>,
+    read_error: &mut Option<wal::Error>,
+) -> Vec<(PathBuf, StoredFiles)> {
+    let files = archives.iter().filter_map(|(_, archive)| archive.as_ref().ok()?.files());
+    let files: Arc<[Repairer]> = files.collect();
+    let mut snapshots = Vec::new();
+    for (store, archive) in archives {
+        match archive.and_then(|archive| snapshots_in(&archive, &files)) {
+            Ok(found) => snapshots.extend(found.into_iter().map(|files| (store.clone(), files))),
+            Err(error) => skip(&store, &error, read_error),
+        }
+    }
+    snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
+    snapshots
 }
 
 /// Returns each intact snapshot of a store with the archive, which all `stores` can complete.

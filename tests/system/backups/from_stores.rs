@@ -211,7 +211,7 @@ async fn releases() -> Result<(), Failed> {
 }
 
 /// Makes a backup from stores. Returns the output of the command, and the chat lines in the backup.
-fn backup(stores: &[PathBuf], flags: &[&str]) -> Result<(Output, Vec<String>), Failed> {
+pub(super) fn backup(stores: &[PathBuf], flags: &[&str]) -> Result<(Output, Vec<String>), Failed> {
     let folder = data()?;
     let file = folder.path().join("backup");
     let mut command = indelible("backup --from-store");

@@ -25,6 +25,7 @@ use crate::support::{
     PROGRAM, Run, TIMEOUT, TestCluster, command, indelible, only, options, test, test_if, until,
 };
 
+mod corrupted_logs;
 mod from_stores;
 mod pipes;
 mod read_only;
@@ -51,6 +52,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
     ];
     tests.extend(from_stores::tests());
+    tests.extend(corrupted_logs::tests());
     tests
 }
 

@@ -258,3 +258,84 @@ fn a_recorded_service_names_the_backup_and_excludes_others() {
     let why = stores.back_up(|| Chat, &target).expect_err("another service").to_string();
     assert!(why.contains("the service \"counter\", not to \"chat\"") && !target.exists(), "{why}");
 }
+
+/// The vote of a slot in a round of node 0.
+fn vote(round: u64, slot: u64, command: Command) -> Record {
+    let first = Slot(slot);
+    Record::Accepted(Run { ballot: ballot(round, 0), after: first, first, commands: vec![command] })
+}
+
+/// Writes a store with these commits, and flips a bit in each copy of the command of slot `lost`.
+fn corrupted(folder: &Path, node: u16, commits: &[Vec<Record>], lost: u64) -> PathBuf {
+    let path = folder.join(format!("s{node}"));
+    let identity = Identity::new("count", NodeId(node), Incarnation(1));
+    Store::format(&path, &identity, wal::Options { ballast_bytes: 0 }).expect("a store");
+    let mut wal = Store::open(&path).expect("opens");
+    let state = wal.load().expect("an empty log");
+    wal.admit_members(&config(node), &state).expect("the first start");
+    commits.iter().for_each(|commit| wal.commit(commit).expect("written"));
+    drop(wal);
+    let text = format!("command {lost}");
+    for file in ["tail", "log/db"].map(|name| path.join(name)) {
+        let mut bytes = fs::read(&file).expect("reads");
+        let places = Vec::from_iter(memchr::memmem::find_iter(&bytes, &text));
+        places.into_iter().for_each(|at| bytes[at] ^= 1);
+        fs::write(&file, bytes).expect("writes");
+    }
+    path
+}
+
+/// The commits of a log whose vote in slot 1 is replaced by a commit that also holds a record which
+/// no repair can replace. Slots 0 to 3 are decided in the end.
+fn with_a_replaced_vote() -> Vec<Vec<Record>> {
+    let stale = Command::Request(Request::sample(9, 1, "stale"));
+    let met = Record::Incarnation { node: NodeId(2), incarnation: Incarnation(1) };
+    vec![
+        vec![vote(1, 0, request(0)), Record::Decided(Slot(1))],
+        vec![vote(1, 1, stale)],
+        vec![Record::Promised(ballot(2, 0))],
+        vec![vote(2, 1, request(1)), met],
+        vec![vote(2, 2, request(2)), Record::Decided(Slot(2))],
+        vec![vote(2, 3, request(3)), Record::Decided(Slot(4))],
+    ]
+}
+
+/// Fails if the mark after a gap makes a replaced vote decided, in this store or in another. Also
+/// fails if the session of the omitted request loses its later requests.
+#[test]
+fn a_vote_that_a_gap_may_have_replaced_is_omitted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let commits = with_a_replaced_vote();
+    let store = corrupted(folder.path(), 0, &commits, 1);
+    let behind = corrupted(folder.path(), 1, &commits[..2], 1);
+    for stores in [&[&store][..], &[&store, &behind]] {
+        let (recovered, _) = back_up(stores).expect("a backup");
+        assert_eq!((recovered.decided, recovered.entries), (Slot(4), 3));
+        let why = recovered.incomplete.expect("a slot is missing");
+        assert!(why.contains("the decided slot 1, which") && why.ends_with("from 4 on"), "{why}");
+    }
+}
+
+/// Fails if a corrupted store contradicts an intact one by its replaced vote, or adds nothing.
+#[test]
+fn an_intact_log_fills_the_gap_of_a_corrupted_one() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = corrupted(folder.path(), 0, &with_a_replaced_vote(), 1);
+    let intact = Content { node: 1, decided: 0..2, ..Content::default() }.write(folder.path());
+    let (recovered, header) = back_up(&[&store, &intact]).expect("a backup");
+    assert_eq!(header.snapshot, state_at(4));
+    assert!(recovered.incomplete.is_some_and(|why| why.starts_with("the backup has data from")));
+}
+
+/// Fails if a corrupted store that is ahead makes the backup of an intact majority lose a slot.
+#[test]
+fn the_votes_of_an_intact_majority_fill_a_gap() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let commits = with_a_replaced_vote();
+    let ahead = corrupted(folder.path(), 0, &commits, 1);
+    // These logs have no command of slot 9, so they stay intact.
+    let voted = corrupted(folder.path(), 1, &commits[..4], 9);
+    let outvoted = corrupted(folder.path(), 2, &commits[..2], 9);
+    let (recovered, header) = back_up(&[&ahead, &outvoted, &voted]).expect("a backup");
+    assert_eq!((recovered.incomplete, header.snapshot), (None, state_at(4)));
+}
