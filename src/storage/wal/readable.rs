@@ -54,8 +54,8 @@ impl ReadableLog {
     ///
     /// # Errors
     ///
-    /// Fails like [`Contents::read`], but for damage only if the node or the service of the store
-    /// is then unknown.
+    /// Fails like [`Contents::read`], but for damage only if no record can be used, as when the
+    /// node or the service of the store is unknown.
     pub(crate) fn read(path: &Path) -> Result<ReadableLog, Error> {
         let began = Instant::now();
         let (identity, _) = read_identity(path)?;

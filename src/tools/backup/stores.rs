@@ -94,7 +94,7 @@ pub enum StoresError {
     /// A store is in use, or cannot be read.
     #[error(transparent)]
     Store(wal::Error),
-    /// The file that names the node or the service of a store is corrupted.
+    /// A store cannot be read at all, for example because the file `identity` is corrupted.
     #[error("{}: the store is corrupted: {what}. Retry without this store", path.display())]
     Damaged {
         /// The path of the store.

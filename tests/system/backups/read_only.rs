@@ -45,21 +45,19 @@ async fn killed() -> Result<TestCluster, Failed> {
 }
 
 /// A read-only disk refuses each write and each sync. Fails if a command makes such a call on any
-/// file of the store.
+/// file of the store, or if it needs a temporary directory.
 pub(super) async fn no_write_and_no_sync() -> Result<(), Failed> {
     let cluster = killed().await?;
     for line in [BACKUP, "audit node-0", "inspect node-0", "inspect --entries node-0"] {
         let mut traced = command("strace", "-f -y -s 0 -e trace=%file,%desc -o calls");
-        traced.wrap(&cluster.offline(line)).current_dir(cluster.folder()).run()?.success()?;
+        traced.wrap(&cluster.offline(line)).env("TMPDIR", cluster.path("none"));
+        traced.current_dir(cluster.folder()).run()?.success()?;
         let calls = fs::read_to_string(cluster.path("calls"))?;
         let calls: Vec<&str> = calls.lines().filter(|call| call.contains("node-0")).collect();
         assert!(calls.iter().any(|call| call.contains("node-0/archive/")), "{line}: {calls:?}");
         for call in calls.into_iter().filter(|call| !call.contains(" resumed>")) {
             let name = call.split('(').next().and_then(|it| it.rsplit(' ').next());
-            // The log is copied with these calls, whose other file is the target.
-            let is_copy = matches!(name, Some("copy_file_range" | "sendfile"))
-                && call.matches("node-0").count() == 1;
-            let is_read = is_copy || name.is_some_and(|name| READS.contains(&name));
+            let is_read = name.is_some_and(|name| READS.contains(&name));
             assert!(is_read && !WRITING_FLAGS.iter().any(|it| call.contains(it)), "{line}: {call}");
         }
     }
@@ -88,6 +86,5 @@ pub(super) async fn an_io_error_is_no_damage() -> Result<(), Failed> {
         fs::remove_dir(&file)?;
         fs::rename(cluster.path("aside"), &file)?;
     }
-    let mut without_folder = cluster.offline("inspect node-0");
-    without_folder.env("TMPDIR", cluster.path("none")).run()?.fails(DISK, "TMPDIR").map(drop)
+    Ok(())
 }

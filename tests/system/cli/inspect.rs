@@ -95,8 +95,9 @@ async fn corrupted_sled() -> Result<(), Failed> {
     cluster.shut_down(NODE).await?;
     let intact = records(&cluster)?.success()?;
     corrupt(&cluster.store(NODE).join("log/db"), MESSAGES[2])?;
-    let out = records(&cluster)?.fails(exit::DISK, "the store is corrupted")?.out;
-    assert!(out.contains(MESSAGES[1]) && intact.starts_with(&out), "{out}");
+    let out = records(&cluster)?.fails(exit::DISK, "is corrupted")?.out;
+    let before_gap = out.split(GAP).next().unwrap_or_default();
+    assert!(before_gap.contains(MESSAGES[1]) && intact.starts_with(before_gap), "{out}");
     Ok(())
 }
 
