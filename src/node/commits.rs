@@ -213,7 +213,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Event, NodeInput, RecoveredFiles};
+    use crate::node::{Event, NodeInput, StoredFiles};
     use crate::paxos::testing::command;
     use crate::paxos::{Command, Config, Incarnation, NodeId, Timing};
     use crate::rsm::machine::Stateless;
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn a_write_costs_one_commit() {
         let config = Config::new(NodeId(0), Incarnation(1), 1, Timing::from_election(400));
-        let node = Node::open(config, MemoryWal::default(), RecoveredFiles::default(), Stateless);
+        let node = Node::open(config, MemoryWal::default(), StoredFiles::default(), Stateless);
         let (mut node, mut network) = (node.expect("it opens"), Vec::new());
         node.handle([NodeInput::tick(2000)], &mut network).expect("no error");
         let before = node.persister.committed();

@@ -52,7 +52,7 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
 
-    use crate::node::{Event, Node, NodeInput, RecoveredFiles};
+    use crate::node::{Event, Node, NodeInput, StoredFiles};
     use crate::paxos::doubles::SharedWal;
     use crate::paxos::{Config, Incarnation, NodeId, Request, Timing};
     use crate::rsm::{Archive, Context, StateMachine};
@@ -100,7 +100,7 @@ mod tests {
         let config = Config::new(NodeId(0), Incarnation(1), 1, timing);
         let machine = Alarm { is_stubborn, ..Alarm::default() };
         let mut node =
-            Node::open(config, disk.clone(), RecoveredFiles::default(), machine).expect("opens");
+            Node::open(config, disk.clone(), StoredFiles::default(), machine).expect("opens");
         for _ in 0..1000 {
             if node.replica.tenure().is_some() {
                 return node;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::testing::{TestCluster, request};
-use super::{Event, RecoveredFiles, witness};
+use super::{Event, StoredFiles, witness};
 use crate::paxos::{AcceptorState, Command, NodeId, Retain, Slot};
 use crate::rsm::machine::Stateless;
 use crate::rsm::{
@@ -49,7 +49,7 @@ impl TestCluster<Stateless> {
     fn on_stores(store: &dyn ArchiveStore) -> Self {
         let mut cluster = Self::new(100);
         for id in 0..3 {
-            let files = RecoveredFiles { shelf: store.clone_box(), ..RecoveredFiles::default() };
+            let files = StoredFiles { archive: store.clone_box(), ..StoredFiles::default() };
             cluster.start_on(id, Stateless, Vec::new(), files);
         }
         cluster.run(SETTLE_MS);
@@ -198,7 +198,7 @@ fn a_witness_learns_the_hash_switch_from_its_copy() {
     store.append(&executor.archive().page(Slot(0), usize::MAX)).expect("appended");
     store.set_hash_switch(HashSwitch::NONE);
     let snapshots = vec![(snapshot.applied, Bytes::from(codec::encode(&snapshot)))];
-    let files = RecoveredFiles { shelf: store.clone_box(), snapshots, ..RecoveredFiles::default() };
+    let files = StoredFiles::loaded(store.clone_box(), snapshots);
     witness::copied::<()>(&AcceptorState::default(), files).expect("intact");
     assert_eq!(store.hash_switch(), Some(snapshot.hash_switch()));
 }

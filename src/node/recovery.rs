@@ -224,44 +224,27 @@ fn remedy(node: NodeId, members: u16) -> String {
 
 /// The archive and snapshots that a node starts from. Defaults to an empty in-memory archive.
 #[derive(Clone, Debug)]
-pub struct RecoveredFiles {
-    /// The archive store.
-    pub shelf: Box<dyn ArchiveStore>,
-    /// The intact snapshots, newest first.
-    pub snapshots: Vec<(Slot, Bytes)>,
-    /// The schedule of the next snapshots.
-    pub pace: Pace,
-}
-
-impl Default for RecoveredFiles {
-    fn default() -> RecoveredFiles {
-        let archive = Box::new(MemoryArchive::default());
-        RecoveredFiles { shelf: archive, snapshots: Vec::new(), pace: Pace::NEVER }
-    }
-}
-
-/// Like [`RecoveredFiles`], but large snapshots stay in their files.
-#[derive(Clone, Debug)]
 pub(crate) struct StoredFiles {
     pub(crate) archive: Box<dyn ArchiveStore>,
+    /// The intact snapshots, newest first. Large ones may stay in their files.
     pub(crate) snapshots: Vec<(Slot, SnapshotBytes)>,
+    /// The schedule of the next snapshots.
     pub(crate) pace: Pace,
-}
-
-impl From<RecoveredFiles> for StoredFiles {
-    fn from(RecoveredFiles { shelf: archive, snapshots, pace }: RecoveredFiles) -> StoredFiles {
-        let snapshots = snapshots.into_iter().map(|(slot, bytes)| (slot, bytes.into())).collect();
-        StoredFiles { archive, snapshots, pace }
-    }
 }
 
 impl Default for StoredFiles {
     fn default() -> StoredFiles {
-        RecoveredFiles::default().into()
+        StoredFiles::loaded(Box::new(MemoryArchive::default()), Vec::new())
     }
 }
 
 impl StoredFiles {
+    /// The files of a node that takes no snapshots, with the existing ones in memory.
+    pub(crate) fn loaded(archive: Box<dyn ArchiveStore>, snapshots: Vec<(Slot, Bytes)>) -> Self {
+        let snapshots = snapshots.into_iter().map(|(slot, bytes)| (slot, bytes.into())).collect();
+        StoredFiles { archive, snapshots, pace: Pace::NEVER }
+    }
+
     /// Returns the newest snapshot that can be decoded.
     pub(super) fn newest(&self) -> Result<Option<Opened>, Arc<ArchiveError>> {
         let mut opened = self.snapshots.iter().map(|(_, bytes)| Opened::new(bytes.clone()));
@@ -282,16 +265,7 @@ pub(super) struct Recovered<M> {
 /// # Errors
 ///
 /// Fails if required data is missing or damaged, or if the service cannot read the snapshot.
-pub fn replay<M: StateMachine, E>(
-    state: &AcceptorState,
-    files: RecoveredFiles,
-    machine: M,
-) -> Result<Executor<M>, Error<E>> {
-    replay_stored(state, files.into(), machine)
-}
-
-/// Like [`replay`], from snapshots that may stay in their files.
-pub(crate) fn replay_stored<M: StateMachine, E>(
+pub(crate) fn replay<M: StateMachine, E>(
     state: &AcceptorState,
     files: StoredFiles,
     machine: M,
@@ -436,7 +410,7 @@ mod tests {
         assert_eq!(digest.ok(), Some(Digest { slot: Slot(10), hash: 10 }));
         assert!(found(12).is_ok(), "ahead of the log");
         assert!(matches!(found(9), Err(Error::NoSnapshot(Slot(10)))));
-        let nothing = replay::<_, ()>(&state, RecoveredFiles::default(), Stateless);
+        let nothing = replay::<_, ()>(&state, StoredFiles::default(), Stateless);
         assert!(matches!(nothing, Err(Error::NoSnapshot(Slot(10)))));
     }
 
@@ -495,7 +469,7 @@ mod tests {
             wal.commit(&[learned(0), learned(3)]).expect("memory takes all");
             let timing = Timing::from_election(400);
             let config = Config::new(NodeId(0), Incarnation(1), members, timing);
-            Node::open(config, wal, RecoveredFiles::default(), Stateless)
+            Node::open(config, wal, StoredFiles::default(), Stateless)
         };
         let refused = opened(1).map(drop).expect_err("nobody has them").to_string();
         assert!(refused.starts_with("slots 1..3 of the log are corrupted"), "{refused}");

@@ -185,7 +185,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 #[cfg(any(test, feature = "sim"))]
 mod blocking {
     use super::*;
-    use crate::node::{RecoveredFiles, Settings};
+    use crate::node::{Settings, StoredFiles};
     use crate::paxos::Config;
 
     /// A host with these connected clients.
@@ -211,10 +211,10 @@ mod blocking {
         pub(crate) fn open(
             config: Config,
             wal: W,
-            files: RecoveredFiles,
+            files: StoredFiles,
             machine: M,
         ) -> Result<Node<W, M>, Error<W::Error>> {
-            Node::open_with(config, wal, files.into(), machine, Settings::new(0, None))
+            Node::open_with(config, wal, files, machine, Settings::new(0, None))
         }
 
         /// Steps the node with these inputs, and then with each of its commits. Returns the rest of

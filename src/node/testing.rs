@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Event, Node, NodeInput, Output, RecoveredFiles, Settings};
+use super::{Event, Node, NodeInput, Output, Settings, StoredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
     ClientId, Config, Envelope, Incarnation, NodeId, Record, Request, RequestNumber, Slot, Timing,
@@ -43,7 +43,7 @@ pub(super) fn request(client: u128, number: u64, body: impl Into<Bytes>) -> Requ
 }
 
 /// Returns the files of a store whose only snapshot has no state, and this slot as its hash.
-pub(super) fn snapshot_at(applied: u64) -> RecoveredFiles {
+pub(super) fn snapshot_at(applied: u64) -> StoredFiles {
     let snapshot = Snapshot {
         applied: Slot(applied),
         time_ms: 0,
@@ -53,8 +53,8 @@ pub(super) fn snapshot_at(applied: u64) -> RecoveredFiles {
         sessions: ExecutorState::default(),
         machine: Bytes::new(),
     };
-    let snapshots = vec![(Slot(applied), Bytes::from(codec::encode(&snapshot)))];
-    RecoveredFiles { snapshots, ..RecoveredFiles::default() }
+    let snapshots = vec![(Slot(applied), Bytes::from(codec::encode(&snapshot)).into())];
+    StoredFiles { snapshots, ..StoredFiles::default() }
 }
 
 impl<M: StateMachine> TestCluster<M> {
@@ -76,7 +76,7 @@ impl<M: StateMachine> TestCluster<M> {
 
     /// Starts or restarts a node. Without settings, it gets the default ones.
     pub(super) fn start(&mut self, id: u16, machine: M, settings: Option<Settings>) {
-        self.open(id, machine, RecoveredFiles::default(), settings);
+        self.open(id, machine, StoredFiles::default(), settings);
     }
 
     /// Starts a node on a store with these log records and files.
@@ -85,18 +85,18 @@ impl<M: StateMachine> TestCluster<M> {
         id: u16,
         machine: M,
         records: Vec<Record>,
-        files: RecoveredFiles,
+        files: StoredFiles,
     ) {
         *self.logs[usize::from(id)].records.borrow_mut() = records;
         self.open(id, machine, files, None);
     }
 
-    fn open(&mut self, id: u16, machine: M, files: RecoveredFiles, settings: Option<Settings>) {
+    fn open(&mut self, id: u16, machine: M, files: StoredFiles, settings: Option<Settings>) {
         let timing = Timing::from_election(self.election_ms);
         let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
         let log = self.logs[usize::from(id)].clone();
         let settings = settings.unwrap_or_else(|| Settings::new(self.now_ms, None));
-        match Node::open_with(config, log, files.into(), machine, settings) {
+        match Node::open_with(config, log, files, machine, settings) {
             Ok(node) => drop(self.nodes.insert(id, node)),
             Err(error) => self.on_error(id, error.to_string()),
         }

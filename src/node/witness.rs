@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use super::recovery::{Error, Recovered, RecoveredFiles, StoredFiles};
+use super::recovery::{Error, Recovered, StoredFiles};
 use super::snapshot_codec::Opened;
 use super::transfer::Offered;
 use crate::paxos::{AcceptorState, Digest, NodeId, Replica, Slot};
@@ -47,8 +47,8 @@ pub(super) fn recover_copy<M: StateMachine, E>(
 /// # Errors
 ///
 /// Fails if the copy's archive is needed, but missing or damaged.
-pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest, Error<E>> {
-    let (_, newest) = newest(state, files.into(), Archive::on)?;
+pub(crate) fn copied<E>(state: &AcceptorState, files: StoredFiles) -> Result<Digest, Error<E>> {
+    let (_, newest) = newest(state, files, Archive::on)?;
     let of = |snapshot: Snapshot| Digest { slot: snapshot.applied, hash: snapshot.hash };
     let nothing = Digest { slot: Slot(0), hash: Rolling::default().value() };
     Ok(newest.map_or(nothing, |copy| of(copy.head)))

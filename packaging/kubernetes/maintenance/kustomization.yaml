@@ -18,7 +18,7 @@ patches:
       - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: MAINTENANCE, value: "1"}
-      # `backup --from-store` copies the log, and the root is read-only.
+      # `backup --erase-hidden` may copy the history, and the root is read-only.
       - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: TMPDIR, value: /var/lib/indelible}

@@ -9,14 +9,15 @@ mod traces;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{given_id, paths};
 use crate::cluster::{Cluster, describe_mismatch};
-use crate::node::{self, Pace, Storage};
+use crate::node::{self, Storage, StoredFiles};
 use crate::paxos::{NodeId, Record};
-use crate::rsm::ArchiveStore;
+use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents, ReadableLog};
@@ -157,8 +158,9 @@ fn audit(
     let logged_members = logs.iter().map(StoreLog::members).max().unwrap_or_default();
     let mut books = Vec::new();
     for ((log, Opened { storage, .. }), row) in logs.into_iter().zip(opened).zip(rows) {
-        let beside = storage.found::<wal::Error>(Pace::NEVER)?;
-        let snapshots = beside.snapshots.clone();
+        let kept = storage.shelf.kept().map_err(Arc::new);
+        let snapshots = kept.map_err(node::Error::<wal::Error>::from)?;
+        let beside = StoredFiles::loaded(storage.shelf.clone_box(), snapshots.clone());
         let member = log.state().members().and_then(|(_, members)| members.member(log.node()));
         let is_witness = named.as_ref().is_some_and(|it| it.witnesses().contains(&log.node()));
         let is_witness = member.map_or(is_witness, |member| member.is_witness);

@@ -77,7 +77,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let (machine, state) = (service.machine, storage.wal.state());
     // Replay the log up to its mark, below which every slot is decided.
-    let beside = storage.found::<wal::Error>(Pace::NEVER)?;
+    let beside = storage.stored::<wal::Error>(Pace::NEVER)?;
     let is_dropped = node::has_dropped_state(&state, &storage.shelf, &beside.snapshots)
         .map_err(node::Error::<wal::Error>::Shelf)?;
     let (mut executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {

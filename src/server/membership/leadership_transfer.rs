@@ -111,7 +111,7 @@ pub(crate) async fn then_hand_over(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Node, NodeInput, RecoveredFiles};
+    use crate::node::{Node, NodeInput, StoredFiles};
     use crate::paxos::{
         Config, Envelope, Incarnation, PreVoteAnswer, Record, Seal, Slot, Timing, Wal,
     };
@@ -129,7 +129,7 @@ mod tests {
         let mut wal = MemoryWal::default();
         wal.commit(&[Record::Incarnation { node: peer, incarnation }]).expect("memory takes all");
         let machine: AnyMachine = Box::new(Stateless);
-        let node = Node::open(config, AnyWal::new(wal), RecoveredFiles::default(), machine);
+        let node = Node::open(config, AnyWal::new(wal), StoredFiles::default(), machine);
         let mut node = node.expect("it opens");
         let seal = Seal { incarnation, known: Vec::new() };
         let yes = PreVoteAnswer { round: 1, yes: true, promised: None, decided: Slot(0), seal };

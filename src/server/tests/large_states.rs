@@ -221,7 +221,7 @@ async fn the_log_of_a_large_state_is_spilled() {
     // The node may stop before it records its last decision. With one member, each vote is decided.
     let state = storage.wal.state();
     let decided = Record::Decided(state.end());
-    let replayed = crate::node::replay_stored::<_, ()>(&state.then([decided]), files, machine);
+    let replayed = crate::node::replay::<_, ()>(&state.then([decided]), files, machine);
     assert_eq!(replayed.expect("the log has no gap").machine().0, count);
 }
 

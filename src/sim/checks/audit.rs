@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::{self, Pace, RecoveredFiles};
+use crate::node::{self, StoredFiles};
 use crate::paxos::{NodeId, Record, Slot};
 use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
 use crate::services::{all, table};
@@ -79,11 +79,7 @@ impl World {
     ) -> Result<Book<'a>, audit::Failed> {
         let log = StoreLog::read("disk", self.cluster[node].disk.store(), records)?;
         let snapshots = archive.kept()?;
-        let files = RecoveredFiles {
-            shelf: archive.clone_box(),
-            snapshots: snapshots.clone(),
-            pace: Pace::NEVER,
-        };
+        let files = StoredFiles::loaded(archive.clone_box(), snapshots.clone());
         let lacks_state = node::has_dropped_state(log.state(), archive, &snapshots);
         let digest = match self.scenario.is_witness(node) || lacks_state.is_ok_and(|it| it) {
             true => node::copied(log.state(), files),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::SearchOptions;
 use super::global_invariants;
 use super::interner::PreVote;
-use crate::node::{self, Event, Node, RecoveredFiles};
+use crate::node::{self, Event, Node, StoredFiles};
 use crate::paxos::claims::persist_before_send;
 use crate::paxos::invariants::{self, Verdict};
 use crate::paxos::{
@@ -73,7 +73,7 @@ impl NodeState {
     }
 
     fn start(config: Config, disk: Disk) -> NodeState {
-        let opened = Node::open(config.clone(), disk, RecoveredFiles::default(), Echo);
+        let opened = Node::open(config.clone(), disk, StoredFiles::default(), Echo);
         NodeState(opened.expect("a disk whose power is on"), config)
     }
 

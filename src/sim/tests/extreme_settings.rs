@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::node::{self, Event, Node, NodeInput, Pace, RecoveredFiles};
+use crate::node::{self, Event, Node, NodeInput, Pace, StoredFiles};
 use crate::paxos::{
     ClientId, Config, Envelope, Incarnation, NodeId, Request, RequestNumber, Slot, Timing,
 };
@@ -74,11 +74,11 @@ impl Member {
     fn open(id: NodeId, settings: &Settings) -> Member {
         let mut config = settings.config.clone();
         config.node = id;
-        let files = RecoveredFiles { pace: settings.pace, ..RecoveredFiles::default() };
+        let files = StoredFiles { pace: settings.pace, ..StoredFiles::default() };
         let machine = SimStateMachine::new(Freezing::WithoutHash(settings.view_bytes));
         let mut opening = node::Settings::new(0, None);
         opening.log_bytes = Some(settings.log_bytes);
-        let node = Node::open_with(config, MemoryWal::default(), files.into(), machine, opening);
+        let node = Node::open_with(config, MemoryWal::default(), files, machine, opening);
         let node = node.expect("it opens");
         Member { node, snapshots: MemoryArchive::default(), inbox: Vec::new() }
     }

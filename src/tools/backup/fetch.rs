@@ -12,13 +12,13 @@ use tokio::time::sleep;
 
 use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
-use super::log_time::now_ms;
 use super::state::{Head, SnapshotSink};
 use super::{Error, custom_service};
 use crate::client::probe::download::Download;
 use crate::client::{ClusterIdentity, LinkError, Present, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
+use crate::server::now_ms;
 use crate::services::table;
 use crate::wire::client::{NodeStatus, Refusal, Role};
 

@@ -9,6 +9,7 @@ use super::Error;
 use super::file::Header;
 use super::log_time::{self, EARLIEST_MS};
 use crate::paxos::Slot;
+use crate::server::now_ms;
 
 /// An upper bound on the slots that a cluster decides per millisecond. At this rate, suggestions
 /// stay below 2^53, and thus exact in JavaScript, until the year 2053.
@@ -42,7 +43,7 @@ pub(super) fn first_slot(
 fn ask_for_first_slot(header: &Header) -> String {
     let why = "missing --first-slot. The new log must begin after the old cluster's last \
                slot, so that locks never reuse fencing tokens";
-    match suggestion(header, log_time::now_ms()) {
+    match suggestion(header, now_ms()) {
         Some(first) => format!("{why}. Add --first-slot {first} for each member"),
         None => format!(
             "{why}. To get a suggested value, which is based on the current time, correct this \

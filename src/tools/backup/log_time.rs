@@ -3,19 +3,13 @@
 //! The machine that made the backup is no member, so its clock decides nothing. It can only make
 //! the new members compare log time with their own clocks, and raise the bound on the age.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use super::file::Header;
+use crate::server::now_ms;
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::wire::clocks::{WRONG_MS, span};
 
 /// The beginning of 2025, in milliseconds since 1970. No cluster is older.
 pub(super) const EARLIEST_MS: u64 = 1_735_689_600_000;
-
-/// Returns the time of this machine, in milliseconds since 1970.
-pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
 
 /// Whether log time was ahead of the clock of the machine that made the backup.
 pub(super) fn is_ahead(header: &Header) -> bool {

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use super::combined::CombinedArchive;
 use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
-use super::log_time::now_ms;
 use super::logs::{Log, Logs, Loss};
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
@@ -29,6 +28,7 @@ use crate::rsm::repair::Repairer;
 use crate::rsm::{
     ArchiveError, ArchiveStore, Executor, Extent, Snapshot, SnapshotStore, StateMachine,
 };
+use crate::server::now_ms;
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
@@ -440,12 +440,11 @@ impl Stores {
         machine: M,
         lost: Extent,
     ) -> Result<(Executor<M>, Recovered), Failed> {
-        let mut executor =
-            match node::replay_stored::<M, ()>(&AcceptorState::default(), files, machine) {
-                Ok(executor) => executor,
-                Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
-                Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
-            };
+        let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
+            Ok(executor) => executor,
+            Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
+            Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
+        };
         let has_loss = lost.entries > executor.retention().base().entries;
         if has_loss {
             executor.archive_mut().expect_damage();

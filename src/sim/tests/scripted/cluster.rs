@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::node::{Event, Node, NodeInput, Output, RecoveredFiles};
+use crate::node::{Event, Node, NodeInput, Output, StoredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
     Change, ClientId, Command, Config, Envelope, Incarnation, MemberEntry, Message, NodeId, Record,
@@ -120,7 +120,7 @@ impl Cluster {
         let Machine { config, wal, node, .. } = &mut self.machines[machine];
         *wal.records.borrow_mut() = records;
         config.seed += 100;
-        let opened = Node::open(config.clone(), wal.clone(), RecoveredFiles::default(), Stateless);
+        let opened = Node::open(config.clone(), wal.clone(), StoredFiles::default(), Stateless);
         *node = Some(opened.expect("the log is sound"));
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::Machine;
-use crate::node::{self, Pace, RecoveredFiles};
+use crate::node::{self, StoredFiles};
 use crate::paxos::{AcceptorState, Slot};
 use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::sim::world::state_machine::SimStateMachine;
@@ -52,7 +52,7 @@ impl Machine {
         }
         let Ok(archive) = self.archive.read_only() else { return false };
         let snapshots = archive.kept().unwrap_or_default();
-        let files = RecoveredFiles { shelf: archive.clone_box(), snapshots, pace: Pace::NEVER };
+        let files = StoredFiles::loaded(archive.clone_box(), snapshots);
         let machine = SimStateMachine::default();
         let replayed = self.disk.inspect(|log| node::replay::<_, ()>(log, files, machine));
         matches!(replayed, Err(node::Error::NoSnapshot(_)))
