@@ -6,7 +6,7 @@
 //! [`Event::decode`](super::Event::decode).
 
 use super::messages::{Holder, PAGE_ITEMS_MAX, PollId};
-use super::moderation::{Author, NameRow, Settings};
+use super::moderation::{Author, BrowserRow, NameRow, Settings};
 use super::{Actor, Answer, Command, Line, Lines, Member, Name, Poll, Query, Refusal, Reply};
 use crate::client::{self, Client, ErrorKind, Options};
 use crate::cluster::Cluster;
@@ -150,6 +150,25 @@ impl RoomClient {
             rows.extend(page);
             if is_last {
                 return Ok(rows);
+            }
+        }
+    }
+
+    /// Like [`Self::name_rows`], with the browser of each name. Returns `None` if the leader runs a
+    /// release that lacks this query.
+    pub(crate) async fn browser_rows(&self) -> Result<Option<Vec<BrowserRow>>, Error> {
+        let mut rows: Vec<BrowserRow> = Vec::new();
+        loop {
+            let after = rows.last().map(|last| last.row.name.folded.clone()).unwrap_or_default();
+            let page = match self.query(&Query::BrowserRows { after }).await? {
+                Answer::BrowserRows(page) => page,
+                Answer::Unreadable => return Ok(None),
+                _ => return Err(Error::Unreadable),
+            };
+            let is_last = page.len() < PAGE_ITEMS_MAX;
+            rows.extend(page);
+            if is_last {
+                return Ok(Some(rows));
             }
         }
     }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::fold::fold_name;
-use super::moderation::{Author, Measure, NameRow, Removal, Settings};
+use super::moderation::{Author, BrowserRow, Measure, NameRow, Removal, Settings};
 use super::refusal::Refusal;
 use crate::paxos::Slot;
 use crate::services::chat::Message;
@@ -285,6 +285,9 @@ pub(crate) enum Query {
     HiddenAuthors { from: Slot, after: Option<Author> },
     /// Asks for the moderator's switches and notice: [`Answer::Settings`].
     Settings,
+    /// Like `NameRows`, and also asks which names share a browser: [`Answer::BrowserRows`]. Nodes
+    /// of 0.12.0 respond with [`Answer::Unreadable`].
+    BrowserRows { after: Bytes },
 }
 
 /// The answer to a [`Query`].
@@ -306,6 +309,7 @@ pub(crate) enum Answer {
     /// Each author comes with the slot below which the author's lines are hidden.
     HiddenAuthors(Vec<(Author, Slot)>),
     Settings(Settings),
+    BrowserRows(Vec<BrowserRow>),
 }
 
 /// A page of history: all matching lines in the slots `first..next`.

@@ -114,6 +114,15 @@ pub(crate) struct NameRow {
     pub(crate) activity: Activity,
 }
 
+/// A row of the list of names, with a value that is equal for all names of one browser.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BrowserRow {
+    pub(crate) row: NameRow,
+    /// The oldest claim among the browser's names; `None` if the name has no browser. Claims are
+    /// public, whereas the hash of a browser's secret would let a reader act as that browser.
+    pub(crate) browser: Option<ClaimId>,
+}
+
 impl ClaimId {
     /// Returns the value for a moderator's line or poll.
     pub(super) fn marked(self) -> ClaimId {

@@ -1,13 +1,14 @@
 //! The table of claimed and blocked names.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::messages::{HIDDEN_PER_CLAIM_MAX, Holder, NAMES_MAX, PAGE_ITEMS_MAX};
-use super::super::moderation::{Activity, NameRow};
+use super::super::moderation::{Activity, BrowserRow, NameRow};
 use super::super::{Actor, ClaimId, Name, Proof, Refusal};
 use super::hashed::HashedMap;
 use super::look_alikes::{LookAlikes, Role, Shown};
@@ -197,6 +198,19 @@ impl Names {
         };
         let later = self.records.range((Bound::Excluded(after), Bound::Unbounded));
         later.take(PAGE_ITEMS_MAX).map(row).collect()
+    }
+
+    /// Like [`page`](Names::page), and marks the names that share a browser.
+    pub(super) fn page_with_browsers(&self, after: Bytes) -> Vec<BrowserRow> {
+        // A moderator's browser can have thousands of names, so each browser is looked up once.
+        let mut oldest_claims = BTreeMap::new();
+        let mut browser_of = |name: &Name| {
+            let visitors = self.visitors.as_ref()?;
+            let browser = visitors.get(&name.folded)?.browser?;
+            *oldest_claims.entry(browser).or_insert_with(|| visitors.oldest_claim_of(browser))
+        };
+        let rows = self.page(after).into_iter();
+        rows.map(|row| BrowserRow { browser: browser_of(&row.name), row }).collect()
     }
 
     pub(super) fn len(&self) -> usize {

@@ -84,6 +84,7 @@ impl Room {
                 names.page(after).into_iter().map(|it| (it.name, it.holder)).collect(),
             ),
             Query::NameRows { after } => Answer::NameRows(names.page(after)),
+            Query::BrowserRows { after } => Answer::BrowserRows(names.page_with_browsers(after)),
             Query::HiddenAuthors { from, after } => {
                 Answer::HiddenAuthors(history.authors_hidden(from, after))
             }

@@ -108,6 +108,11 @@ impl Visitors {
         self.names_of(browser, false).chain(self.names_of(browser, true))
     }
 
+    /// Returns the oldest claim among the claimed and the blocked names of a browser.
+    pub(super) fn oldest_claim_of(&self, browser: SecretHash) -> Option<ClaimId> {
+        self.all_names_of(browser).filter_map(|name| self.usage.get(name)?.claim).min()
+    }
+
     pub(super) fn hash(&self, function: HashFunction) -> u64 {
         hash_of(&(self.usage.hash(function), self.browsers.hash(function), self.is_closed))
     }

@@ -356,6 +356,27 @@ fn moderator_messages_are_marked_and_name_usage_is_listed() {
     );
 }
 
+/// Fails if a blocked name or a later page loses its browser, if two browsers or two tokens seem to
+/// be one, or if the answer contains the hash of a secret.
+#[test]
+fn names_are_listed_by_browser_without_its_hash() {
+    let mut node = AllHarness::new();
+    for (name, secret) in [("zoe", 0xaa), ("bob", 0xbb), ("ann", 0xaa), ("rude", 0xbb)] {
+        node.member(name, secret);
+    }
+    node.say(&token("ci"), "hi").expect("said");
+    node.act_on(&["bob"], false, NameChange::Block).expect("blocked");
+    let browsers_after = |after: &'static str| {
+        let query = Query::BrowserRows { after: after.into() };
+        let bytes = node.all.query(&query.encode(), &node.archive);
+        assert!(!bytes.windows(4).any(|it| it == [0xaa; 4] || it == [0xbb; 4]));
+        let Answer::BrowserRows(rows) = node.ask(&query) else { panic!("no rows") };
+        Vec::from_iter(rows.iter().map(|row| row.browser.map(|claim| claim.0.0)))
+    };
+    assert_eq!(browsers_after(""), [Some(0), Some(1), None, Some(1), Some(0)]);
+    assert_eq!(browsers_after("ci"), [Some(1), Some(0)]);
+}
+
 /// Fails if a token cannot close a poll that a guest has opened under its name.
 #[test]
 fn a_token_closes_the_polls_of_its_name() {
