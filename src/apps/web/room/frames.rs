@@ -93,8 +93,8 @@ pub(super) enum Action {
     Free(String),
     /// Blocks a claimed name and its browser. This and all later actions are for moderators.
     Block(String),
-    /// Frees these names, or none if one is unknown. `hide` also hides the lines and polls of their
-    /// holders, and deletes their votes in open polls.
+    /// Frees these names. Those that are not in use are reported in `skipped`. `hide` also hides
+    /// the lines and polls of their browsers, and deletes their votes in open polls.
     FreeNames { names: Vec<String>, hide: bool },
     /// Like `FreeNames`, and blocks the names.
     BlockNames { names: Vec<String>, hide: bool },
@@ -186,8 +186,11 @@ pub(super) enum ToPage {
     HiddenPolls(Vec<u64>),
     /// The moderator's switches and the pinned notice.
     Settings(Settings),
-    /// A part of the answer to `names`.
-    Names { rows: Vec<NameRow>, last: bool },
+    /// A part of the answer to `names`. Without `has_browsers`, the nodes are too old to report
+    /// which names share a browser.
+    Names { rows: Vec<NameRow>, last: bool, has_browsers: bool },
+    /// The action with this id has left out these names, which were not in use. `done` follows.
+    Skipped(ActionId, Vec<String>),
     /// Acknowledges the page's line with this number, and gives its slot if that is still known.
     Taken(u64, Option<u64>),
     /// The page's line with this number is refused, for this reason. The number is used up.

@@ -1,5 +1,6 @@
 //! A moderator's measures and list of names, and the settings that all pages show.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -15,11 +16,14 @@ use super::text::{check_line, shown};
 use crate::paxos::Slot;
 use crate::services::all::client::{self as room, Error, RoomClient};
 use crate::services::all::messages::{Holder, PollId};
-use crate::services::all::moderation::{self, Activity, Measure, NameChange, Who};
+use crate::services::all::moderation::{self, Activity, BrowserRow, Measure, NameChange, Who};
 use crate::services::all::{self, Actor, Command, Name, Refusal};
 
 /// The number of rows in one message of the list of names: about 8 KiB.
 const PART_ROWS: usize = 64;
+
+/// The maximum number of retries of a list of names, of which other moderators keep freeing some.
+const RETRIES_MAX: usize = 5;
 
 /// The moderator's switches and the pinned notice, which is empty if there is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -36,6 +40,8 @@ pub(super) struct NameRow {
     holder: &'static str,
     /// The slot of the claim, which orders the names by their arrival.
     claim: Option<u64>,
+    /// A number that is equal for all names of one browser.
+    browser: Option<u64>,
     since: Option<u64>,
     used: Option<u64>,
     lines: Option<u64>,
@@ -79,7 +85,7 @@ pub(super) async fn watch_settings(
 
 /// Sends the list of names to a moderator's page.
 pub(super) async fn send_names(room: &RoomClient, out: &Out) -> Result<(), String> {
-    let row = |row: &moderation::NameRow| {
+    let row = |BrowserRow { row, browser }: &BrowserRow| {
         let Activity { since_ms: since, used_ms: used, lines } = row.activity;
         let holder = match row.holder {
             Holder::Browser => "browser",
@@ -87,49 +93,78 @@ pub(super) async fn send_names(room: &RoomClient, out: &Out) -> Result<(), Strin
             Holder::Token => "token",
             Holder::Blocked => "blocked",
         };
-        let claim = row.claim.map(|claim| claim.0.0);
-        NameRow { name: shown(&row.name.shown), holder, claim, since, used, lines }
+        let [claim, browser] = [row.claim, *browser].map(|claim| claim.map(|claim| claim.0.0));
+        NameRow { name: shown(&row.name.shown), holder, claim, browser, since, used, lines }
     };
-    for part in room.name_rows().await.map_err(sentence)?.chunks(PART_ROWS) {
-        out.send(&ToPage::Names { rows: part.iter().map(row).collect(), last: false }).await;
+    let (rows, has_browsers) = match room.browser_rows().await.map_err(sentence)? {
+        Some(rows) => (rows, true),
+        None => {
+            let rows = room.name_rows().await.map_err(sentence)?.into_iter();
+            (rows.map(|row| BrowserRow { row, browser: None }).collect(), false)
+        }
+    };
+    for part in rows.chunks(PART_ROWS) {
+        let rows = part.iter().map(row).collect();
+        out.send(&ToPage::Names { rows, last: false, has_browsers }).await;
     }
-    out.send(&ToPage::Names { rows: Vec::new(), last: true }).await;
+    out.send(&ToPage::Names { rows: Vec::new(), last: true, has_browsers }).await;
     Ok(())
 }
 
 /// Carries out an action that only a moderator may take. The caller has checked that right.
+/// Returns the names of a list that were skipped because they are not in use.
 pub(super) async fn act(
     room: &RoomClient,
     by: Actor,
     id: &str,
     action: Action,
-) -> Result<(), String> {
-    // Apply exactly once: a late retry could free a reclaimed name, or undo a later switch.
+) -> Result<Vec<String>, String> {
+    let is_list = matches!(action, Action::FreeNames { .. } | Action::BlockNames { .. });
+    let mut measure = measure(room, action).await?;
+    let mut outcome = submit(room, &by, id, measure.clone()).await;
+    let mut skipped = Vec::new();
+    // The nodes reject a whole list if another moderator has just freed one of its names.
+    for retry in 0..RETRIES_MAX {
+        if is_list
+            && outcome == Err(Error::Refused(Refusal::NoSuchName))
+            && let Measure::People { who: Who::Names(names), .. } = &mut measure
+        {
+            let held = room.names().await.map_err(sentence)?;
+            let held: BTreeSet<_> = held.into_iter().map(|(name, _)| name.folded).collect();
+            let gone = names.extract_if(.., |name| !held.contains(&name.folded));
+            skipped.extend(gone.map(|name| shown(&name.shown)));
+            // Even an empty list uses up its id, so that a repeated action frees no new owner.
+            outcome = submit(room, &by, &format!("{id}/retry/{retry}"), measure.clone()).await;
+        }
+    }
+    outcome.map(|()| skipped).map_err(sentence)
+}
+
+/// Applies a measure exactly once: a late retry could free a reclaimed name, or undo a switch.
+async fn submit(room: &RoomClient, by: &Actor, id: &str, measure: Measure) -> Result<(), Error> {
     let once = async |id: &str, command: Command| {
         let reply = session::once((all::NAME, &room.0), id, command.encode()).await?;
         room::reply(&reply).map(drop)
     };
-    let measure = measure(room, action).await?;
     let outcome = once(id, Command::Moderate { by: by.clone(), measure: measure.clone() }).await;
-    let why = match outcome {
-        Err(Error::Inactive(why)) => why,
-        outcome => return outcome.map_err(sentence),
-    };
+    if !matches!(outcome, Err(Error::Inactive(_))) {
+        return outcome;
+    }
     // Version 1 frees and blocks single names, and accepts any name.
     let Measure::People { who: Who::Names(names), hides: false, change: Some(change) } = measure
     else {
-        return Err(sentence(why));
+        return outcome;
     };
-    let held = room.names().await.map_err(sentence)?;
+    let held = room.names().await?;
     if !names.iter().all(|name| held.iter().any(|(held, _)| held.folded == name.folded)) {
-        return Err(sentence(Refusal::NoSuchName));
+        return Err(Refusal::NoSuchName.into());
     }
     for (at, name) in names.into_iter().enumerate() {
         let command = match change {
             NameChange::Free => Command::Free { by: by.clone(), name },
             NameChange::Block => Command::Block { by: by.clone(), name },
         };
-        once(&format!("{id}/{at}"), command).await.map_err(sentence)?;
+        once(&format!("{id}/{at}"), command).await?;
     }
     Ok(())
 }

@@ -80,6 +80,10 @@ impl Presence {
 
     /// Counts a tab under the current name of its person, until the future is dropped.
     pub(super) async fn count_tab(&self, mut person: watch::Receiver<Person>) {
+        // During an outage, a returning user's name stays unchecked, and is still listed as joined.
+        if person.wait_for(|person| !person.awaits_name).await.is_err() {
+            return;
+        }
         loop {
             let user = match &*person.borrow_and_update() {
                 Person { name: Some(name), .. } => User::Named(shown(name.as_bytes())),

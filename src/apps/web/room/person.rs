@@ -19,7 +19,7 @@ use super::frames::{Action, ActionId, ToPage, You};
 use super::moderation;
 use super::session;
 use super::socket::Out;
-use super::text::{check_name, shown};
+use super::text::{check_name, check_no_key, shown};
 use super::voter::{HAS_VOTED, VoterRequest};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
@@ -308,8 +308,9 @@ impl<'a> UserActions<'a> {
         if hub.clusters.polls.is_none() && matches!(action, Action::Vote(..) | Action::Ask { .. }) {
             return Err("Polls are not available in this room.".to_owned());
         }
-        if matches!(action, Action::Ask { .. }) {
+        if let Action::Ask { question, choices, .. } = &action {
             limited(&mut self.questions, "new polls")?;
+            choices.iter().chain([question]).try_for_each(|text| check_no_key(text))?;
         }
         if let Action::Vote(poll, _) = action {
             self.person.borrow().check_vote(poll)?;
@@ -380,7 +381,13 @@ impl<'a> UserActions<'a> {
                     NewPoll { question, choices, for_ms: Some(seconds.saturating_mul(1000)) };
                 Command::Open { by, key: None, poll }
             }
-            action => return moderation::act(room, by, id, action).await,
+            action => {
+                let skipped = moderation::act(room, by, id, action).await?;
+                if !skipped.is_empty() {
+                    self.out.send(&ToPage::Skipped(id.to_owned(), skipped)).await;
+                }
+                return Ok(());
+            }
         };
         // Apply exactly once: a late retry could open a second poll.
         let reply = session::once((all::NAME, &room.0), id, command.encode());

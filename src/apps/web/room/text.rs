@@ -17,6 +17,10 @@ const LOGIN_BYTES_MAX: usize = 64;
 /// The number of bytes of its hash that end a shortened login.
 const LOGIN_HASH_BYTES: usize = 8;
 
+/// The number of leading digits of a secret from which a text counts as a sign-in key. The same
+/// rule is in `secret.js`.
+const KEY_DIGITS_MIN: usize = 16;
+
 /// The number of bytes after which a displayed text is truncated. `chat` can send longer lines.
 const SHOWN_BYTES_MAX: usize = 8000;
 
@@ -84,8 +88,23 @@ pub(super) fn check_line(text: &str, line_ends: bool) -> Result<(), String> {
         let code = u32::from(char);
         Err(format!("Messages in this room cannot contain the control character U+{code:04X}."))
     } else {
-        Ok(())
+        check_no_key(text)
     }
+}
+
+/// Rejects a text that contains anybody's sign-in key, even if the end of the key is missing.
+pub(super) fn check_no_key(text: &str) -> Result<(), String> {
+    let is_key = |(at, field): (usize, &str)| {
+        let digits = text[at + field.len()..].bytes().take_while(u8::is_ascii_hexdigit);
+        // A longer field name, such as `client_secret`, belongs to some other program.
+        let is_longer = text[..at].ends_with(|it: char| it.is_ascii_alphanumeric() || it == '_');
+        !is_longer && digits.count() >= KEY_DIGITS_MIN
+    };
+    if text.match_indices("secret=").any(is_key) {
+        let why = "This text contains a sign-in key, which would let anyone post as its owner.";
+        return Err(format!("{why} Remove the key."));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -105,6 +124,19 @@ mod tests {
         assert_eq!(check_line("a\tb \u{5d0} <b>", false), Ok(()));
         assert_eq!(check_line("a\nb", true), Ok(()));
         assert!(check_line("a\rb", true).is_err());
+    }
+
+    /// Fails if a whole or a shortened key passes, or if other hexadecimal text does not.
+    #[test]
+    fn sign_in_keys_are_not_posted() {
+        let secret = "0123456789abcdef".repeat(2);
+        for digits in [32, 31, KEY_DIGITS_MIN] {
+            let text = format!("use name=ann&secret={} here", &secret[..digits]);
+            assert!(check_line(&text, false).is_err(), "{text}");
+        }
+        for text in [&secret, &format!("client_secret={secret}"), "name=ann&secret=abc"] {
+            assert_eq!(check_line(text, false), Ok(()), "{text}");
+        }
     }
 
     /// Fails if a mail address is refused, or if long logins share a name or depend on their case.
