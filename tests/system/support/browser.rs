@@ -163,7 +163,7 @@ impl Browser {
         Ok(())
     }
 
-    /// Fails if the page discards the click, as it does on a control that has just appeared.
+    /// Fails if the page discards the click, as it does where another control has just been.
     fn click_once(&self, selector: &str) -> Result<(), Failed> {
         // A discarded click passes the window, but never reaches a later listener of the document.
         self.run(

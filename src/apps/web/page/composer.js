@@ -1,6 +1,6 @@
 // The box in which the person writes, and its draft.
 
-import { $, onSubmit } from "./dom.js";
+import { $, isEnter, onSubmit } from "./dom.js";
 import { faultOfSecret } from "./secret.js";
 import { LINE_BYTES, bytes, joined, split } from "./session.js";
 import { dismiss, notify } from "./status.js";
@@ -11,6 +11,17 @@ const box = $("text");
 
 /** A keyboard on the screen has no Shift-Enter, so its Enter begins a new line. */
 const isTouch = matchMedia("(hover: none) and (pointer: coarse)");
+
+const isInCode = () => endsInFence(box.value.slice(0, box.selectionStart));
+
+/** Returns the hint about the effect that Enter has now. */
+function hint(isMultiline) {
+  if (!isMultiline) return "Enter to send. In this room, each line is sent as a separate message.";
+  if (isTouch.matches) return "Enter for a new line, @name to mention someone.";
+  return isInCode()
+    ? "Enter adds a line to the code block. Type ``` to end the block."
+    : "Enter to send, Shift+Enter for a new line, @name to mention someone.";
+}
 
 /** Returns the reason why a message cannot be sent, or an empty text. */
 function faultOf(text) {
@@ -27,23 +38,24 @@ export class Composer {
     this.set(tab.get("draft") ?? "");
     box.addEventListener("input", () => this.onInput());
     box.addEventListener("keydown", event => {
-      // Safari reports the Enter that ends a composition only by its key code.
-      const isComposing = event.isComposing || event.keyCode === 229;
-      if (event.key !== "Enter" || event.shiftKey || isComposing) return;
-      const isInCode = endsInFence(box.value.slice(0, box.selectionStart));
-      if (this.isMultiline && (isTouch.matches || isInCode)) return;
+      if (!isEnter(event) || event.shiftKey) return;
+      if (this.isMultiline && (isTouch.matches || isInCode())) return;
       event.preventDefault();
       this.submit();
     });
+    document.addEventListener("selectionchange", () => this.drawHint());
     onSubmit("form", () => this.submit());
   }
 
   /** Sets whether a message can have several lines. */
   setMultiline(isMultiline) {
     this.isMultiline = isMultiline;
-    $("hint").textContent = isMultiline
-      ? "Enter to send, Shift+Enter for a new line, @name to mention someone."
-      : "Enter to send. In this room, each line is sent as a separate message.";
+    this.drawHint();
+  }
+
+  drawHint() {
+    const text = hint(this.isMultiline);
+    if ($("hint").textContent !== text) $("hint").textContent = text;
   }
 
   set(text) {
@@ -55,6 +67,7 @@ export class Composer {
     tab.set("draft", box.value || null);
     box.style.height = "auto";
     if (box.value) box.style.height = `${box.scrollHeight}px`;
+    this.drawHint();
   }
 
   /** Returns texts that were not sent to the box, after the draft. */

@@ -2,9 +2,6 @@
 
 const COLOURS = 6;
 
-/** The time within which two taps or key presses count as a double click. */
-export const DOUBLE_CLICK = 500;
-
 export const $ = id => document.getElementById(id);
 
 export function make(name, properties, ...children) {
@@ -15,27 +12,6 @@ export function make(name, properties, ...children) {
 
 export const button = (className, textContent, onclick) =>
   make("button", { type: "button", className, textContent, onclick });
-
-/** Returns a button for an action that cannot be undone. The button asks once, and a double click
- * does not answer. The style reserves the width of both texts, so that the button stays in place. */
-export function carefulButton(className, label, question, onclick) {
-  let askedAt = null;
-  const element = button(`${className} careful`, label, ({ detail: clicks, timeStamp }) => {
-    if (askedAt === null) {
-      ask(timeStamp);
-    } else if (clicks < 2 && timeStamp - askedAt > DOUBLE_CLICK) {
-      ask(null);
-      onclick();
-    }
-  });
-  const ask = time => {
-    askedAt = time;
-    [element.textContent, element.dataset.other] = time === null ? [label, question] : [question, label];
-  };
-  element.onblur = () => ask(null);
-  ask(null);
-  return element;
-}
 
 /** Returns a name in its colour, which is the same on every page. */
 export function person(name) {
@@ -57,6 +33,10 @@ const overflow = new ResizeObserver(entries => {
 
 /** Lets the keyboard reach an element while its content is too high for it. */
 export const focusableIfScrolls = element => overflow.observe(element);
+
+/** Whether a key press is an Enter, other than one that ends the composition of a character. Safari
+ * reports such an Enter only by its key code. */
+export const isEnter = event => event.key === "Enter" && !event.isComposing && event.keyCode !== 229;
 
 export const isTextField = element => element.matches("textarea, input:not([type=checkbox])");
 

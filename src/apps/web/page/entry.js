@@ -1,7 +1,7 @@
 // The identity of the person: the join code, the name, and the secret that owns the name.
 
 import { $, isTyping, make, onSubmit } from "./dom.js";
-import { takeLink, useOfferedCode } from "./fragment.js";
+import { dropOfferedCodes, takeLink, useOfferedCode } from "./fragment.js";
 import { isPartOfKey } from "./secret.js";
 import { bytes, isName, randomId } from "./session.js";
 import { dismiss, notify } from "./status.js";
@@ -19,6 +19,8 @@ const TYPING_CHECK = 200;
 const WAITING = "Waiting for the server…";
 
 const BAD_KEY = "This sign-in key is incomplete or mistyped. Copy all of it again.";
+
+const NEW_CODE = "The join code for this room has changed.";
 
 /** Returns the reason why a name cannot be chosen, or an empty text. */
 function faultOfName(name) {
@@ -38,9 +40,11 @@ export class Entry {
     takeLink();
     this.room = {};
     /** The last report of the gateway; until then, what the browser remembers. */
-    this.you = { name: browser.get("name"), moderator: false };
-    /** The name and the moderator secret that wait for their answers. */
-    this.claim = this.secret = null;
+    this.you = { name: browser.get("name"), moderator: Boolean(browser.get("moderator")) };
+    /** The name that waits for its answer. A first name outlasts a reload, as its messages do. */
+    this.claim = this.you.name ? null : tab.get("claim");
+    /** The moderator secret that waits for its answer. */
+    this.secret = null;
     /** The name and the secret of a pasted sign-in key. They are stored only if they are right. */
     this.key = null;
     /** The action for which the dialog asks for a name, if any. */
@@ -48,7 +52,8 @@ export class Entry {
     /** Whether the claim is for a new log, in which the name owns nothing until the answer. */
     this.isReclaiming = false;
     addEventListener("hashchange", () => takeLink() && on.reconnect());
-    for (const key of ["name", "secret", "code", "moderator"]) browser.watch(key, on.reconnect);
+    for (const key of ["name", "secret", "code"]) browser.watch(key, on.reconnect);
+    browser.watch("moderator", () => (browser.get("moderator") ? on.reconnect() : this.stopModerating()));
     $("me").onclick = () => this.open();
     $("naming").addEventListener("close", () => {
       if ($("naming").open) return;
@@ -78,7 +83,7 @@ export class Entry {
     };
     $("stop-moderating").onclick = () => {
       browser.set("moderator", null);
-      on.reconnect();
+      this.stopModerating();
       $("naming").close();
     };
     onSubmit("entering-form", () => this.enter());
@@ -102,6 +107,32 @@ export class Entry {
     return { name: name ?? "", secret, ...this.key, code, pass, earlier_users: earlierUsers() };
   }
 
+  /** Returns the name for a new message: the person's own, or else the one that waits for its
+   * answer. */
+  name() {
+    return this.you.name || this.claim;
+  }
+
+  /** Whether messages must wait, because the person does not own their name yet. */
+  awaitsName() {
+    return this.isReclaiming || Boolean(this.claim && !this.you.name);
+  }
+
+  setClaim(name) {
+    this.claim = name;
+    tab.set("claim", this.you.name ? null : name);
+    this.draw();
+  }
+
+  /** Gives up the moderator's rights at once, also during an outage. */
+  stopModerating() {
+    this.secret = null;
+    this.you = { ...this.you, moderator: false };
+    this.draw();
+    this.on.change();
+    this.on.reconnect();
+  }
+
   enter() {
     browser.set("code", $("code").value.trim());
     $("code-error").textContent = "Checking…";
@@ -121,10 +152,13 @@ export class Entry {
     }
     // Each reload would repeat a wrong code, and count as a guess.
     browser.set("code", null);
+    // Only an earlier admission leaves a pass, so the code was right then.
+    const cause = why === "wrong" && browser.get("pass") ? NEW_CODE : text;
+    browser.set("pass", null);
     this.isLocked = true;
-    $("code-error").textContent = why === "wrong" ? text : "";
+    $("code-error").textContent = why === "wrong" ? cause : "";
     if ($("entering").open) $("code").select();
-    else notify(text, { topic: "locked", action: "Enter the code", onAction: () => this.askForCode() });
+    else notify(cause, { topic: "locked", action: "Enter the code", onAction: () => this.askForCode() });
     this.askForCodeAfterTyping();
     return false;
   }
@@ -145,6 +179,7 @@ export class Entry {
   onRoom(room) {
     this.room = room;
     this.isLocked = false;
+    dropOfferedCodes();
     $("entering").close();
     $("code").value = "";
     dismiss("locked");
@@ -210,7 +245,7 @@ export class Entry {
 
   onClaim(isClaimed) {
     const { claim } = this;
-    this.claim = null;
+    this.setClaim(null);
     this.isReclaiming = false;
     dismiss("name");
     const { name, sorry } = this.you;
@@ -272,7 +307,7 @@ export class Entry {
     if (fault) return;
     this.cancelKey();
     tab.set("reads", null);
-    this.claim = name;
+    this.setClaim(name);
     if (this.isGreeted) this.on.send({ name });
   }
 
@@ -289,7 +324,8 @@ export class Entry {
       this.choose(name);
     } else {
       $("name-error").textContent = WAITING;
-      Object.assign(this, { key: { name, secret }, claim: null });
+      this.key = { name, secret };
+      this.setClaim(null);
       this.on.reconnect();
     }
   }
@@ -308,10 +344,11 @@ export class Entry {
   }
 
   /** Opens the dialog of the name, with the reason why the last one was refused. */
-  open(why, name = browser.get("name")) {
+  open(why, name = browser.get("name") ?? this.claim) {
     $("name").value = this.room.login ? this.you.name : name;
     $("name-error").textContent = why ?? "";
     $("moderator-error").textContent = "";
+    $("copy").textContent = "Copy";
     dismiss("name");
     $("device").open = $("moderating").open = $("leaving").open = false;
     if (!$("naming").open) $("naming").showModal();
@@ -327,8 +364,9 @@ export class Entry {
   draw() {
     const [{ name, moderator }, { all, login, moderation }] = [this.you, this.room];
     const role = moderator ? " (moderator)" : "";
-    const own = name ? ["You are ", make("b", { dir: "auto" }, name), role] : ["Choose a name"];
-    $("me").replaceChildren(...own);
+    const bold = text => make("b", { dir: "auto" }, text);
+    const nameless = this.claim ? ["Joining as ", bold(this.claim)] : ["Choose a name"];
+    $("me").replaceChildren(...name ? ["You are ", bold(name), role] : nameless);
     $("naming-title").textContent = name ? "Your name" : "What is your name?";
     $("name-cancel").textContent = name ? "Close" : "Just read";
     $("name-submit").textContent = name ? "Change" : "Join";
@@ -338,7 +376,11 @@ export class Entry {
     $("name-rule").textContent =
       login ? "Your name comes from your login and cannot be changed here." : rule;
     $("device").hidden = !all || login || !name;
-    $("sign-in-key").value = name ? new URLSearchParams({ name, secret: browser.get("secret") }) : "";
+    const key = name ? String(new URLSearchParams({ name, secret: browser.get("secret") })) : "";
+    if (key !== $("sign-in-key").value) {
+      $("sign-in-key").value = key;
+      $("copy").textContent = "Copy";
+    }
     $("moderating").hidden = !moderation;
     $("moderator-form").hidden = moderator;
     $("stop-moderating").hidden = !moderator;

@@ -33,6 +33,11 @@ export function useOfferedCode() {
   return Boolean(code);
 }
 
+/** Drops the remaining readings of a link's code, once the gateway has admitted the page. */
+export function dropOfferedCodes() {
+  offered = [];
+}
+
 /** Takes `#code=..` of an invitation, and removes all secrets from the address. Returns whether the
  * address had any. */
 export function takeLink() {

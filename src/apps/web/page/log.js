@@ -85,7 +85,8 @@ export class Log {
     const items = test => lines.filter(test).map(line => this.item(line));
     const [older, newer] = [items(it => it.slot < this.first), items(it => it.slot >= this.next)];
     const [top, isAtEnd] = [list.querySelector("li[id]"), this.isAtEnd()];
-    const offset = () => top?.lastChild.getBoundingClientRect().top ?? 0;
+    // The top line loses its head if it joins an older line, so only its bottom edge stays in place.
+    const offset = () => top?.getBoundingClientRect().bottom ?? 0;
     const before = offset();
     this.first = Math.min(this.first, from);
     this.next = Math.max(this.next, to);

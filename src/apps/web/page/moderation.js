@@ -64,23 +64,35 @@ export class Moderation {
   confirm(line) {
     this.line = line;
     $("hiding-text").textContent = line.text;
+    $("hiding-text").classList.remove("soft");
+    $("hiding-text").style.height = "";
+    $("hide").textContent = "Hide";
     $("hiding-author").textContent = line.name;
     $("hiding-more").hidden = !this.isModerator;
     $("hide-author").checked = $("block-author").checked = false;
     $("hiding").showModal();
   }
 
-  /** Closes the dialog if its line is hidden. */
+  /** Removes the line from the dialog if it is hidden. A moderator can still act on its author. */
   remove(isHidden) {
-    if (this.line && isHidden(this.line)) $("hiding").close();
+    if (!$("hiding").open || !isHidden(this.line)) return;
+    if (!this.isModerator) {
+      $("hiding").close();
+      return;
+    }
+    const quote = $("hiding-text");
+    // The controls below the text must stay in place.
+    quote.style.height = `${quote.offsetHeight}px`;
+    quote.textContent = "This message is already hidden.";
+    quote.classList.add("soft");
+    $("hide").textContent = "Apply";
   }
 
-  onYou({ name, moderator, blocked }) {
+  onYou({ moderator, blocked }) {
     // "Free" must know about the blocks of other moderators.
     if (String(blocked) !== this.blocked && !this.names.isBusy) this.names.load();
     this.blocked = String(blocked);
     this.isModerator = moderator;
-    this.names.own = name;
     document.body.classList.toggle("moderator", moderator);
     $("manage").hidden = !moderator;
     if (!moderator) $("managing").close();

@@ -29,12 +29,11 @@ export function showSilence({ polls, locks }) {
   $("locks-silence").hidden = !locks;
   $("people-count").hidden = $("people-number").hidden = polls;
   $("locks-count").hidden = $("locks-number").hidden = locks;
-  showLocksIfAny();
 }
 
 /** Shows the panel of locks while it has something to say, or the person looks at it. */
 export function showLocksIfAny() {
-  const isIdle = !$("held").firstChild && $("locks-silence").hidden;
+  const isIdle = !$("held").firstChild;
   $("locks").hidden = $("locks-tab").hidden = isIdle && document.body.dataset.view !== "locks";
 }
 

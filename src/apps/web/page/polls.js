@@ -1,6 +1,7 @@
 // The polls: open ones, the form of a new one, and results.
 
-import { $, badge, button, carefulButton, make, onSubmit } from "./dom.js";
+import { $, badge, button, isEnter, make, onSubmit } from "./dom.js";
+import { carefulButton } from "./mistaps.js";
 import { faultOfSecret } from "./secret.js";
 import { bytes, split } from "./session.js";
 import { announce } from "./status.js";
@@ -22,7 +23,8 @@ export const closeButton = (className, onclick) =>
 
 /** Returns the moderator's button that hides a poll. Polls of the poll service have none. */
 function hideButton({ id, asker }, act) {
-  return asker ? [carefulButton("plain hide-poll", "Hide poll", "Really hide?", () => act({ hide_poll: id }))] : [];
+  const hide = carefulButton("plain hide-poll for-moderators", "Hide poll", "Really hide?", () => act({ hide_poll: id }));
+  return asker ? [hide] : [];
 }
 
 function result(poll, on) {
@@ -97,6 +99,7 @@ class Card {
     this.element.classList.toggle("open", this.canVote);
     this.vote.hidden = !isAsked && !hasVoted;
     this.buttons.forEach((button, at) => {
+      button.classList.toggle("final", this.canVote);
       button.ariaDisabled = String(!this.canVote);
       button.ariaPressed = at === choice ? "true" : null;
     });
@@ -107,7 +110,7 @@ class Card {
     this.own.textContent = hasVoted ? voted : why;
     const of = ofVotes(poll);
     this.voted.textContent = actions.some(it => it.close === poll.id) ? `${of}; closing…` : of;
-    this.close.hidden = !poll.closable;
+    this.close.classList.toggle("for-moderators", !poll.closable);
     this.tick();
   }
 
@@ -118,8 +121,9 @@ class Card {
 
 export class Polls {
   /** `on.send` sends a message, `on.act` submits an action, and `on.hasName` returns whether the
-   * person has a name, or else asks for one. `on.waiting` gets the polls that wait for the person's
-   * vote, and the new ones among them. `on.project` gets a poll to show on a projector. */
+   * person has a name, or else asks for one and then calls its argument. `on.waiting` gets the polls
+   * that wait for the person's vote, and the new ones among them. `on.project` gets a poll to show
+   * on a projector. */
   constructor(on) {
     this.on = on;
     this.cards = new Map();
@@ -133,7 +137,13 @@ export class Polls {
     /** The question for results that has no answer yet, and the cursor of the next one. */
     this.question = this.next = null;
     setInterval(() => this.cards.forEach(card => card.tick()), 500);
-    $("ask").onclick = () => on.hasName() && $("asking").showModal();
+    $("ask").onclick = () => this.openForm();
+    // Enter would otherwise post a yes/no poll before the person has reached the choices.
+    $("question").addEventListener("keydown", event => {
+      if (!isEnter(event) || $("choices").hidden) return;
+      event.preventDefault();
+      $("choices").focus();
+    });
     onSubmit("asking-form", () => this.ask());
     $("all-results").onclick = () => {
       this.clearReview();
@@ -151,6 +161,7 @@ export class Polls {
   onRoom({ polls, all }) {
     $("polls").hidden = $("polls-tab").hidden = !polls;
     $("choices").hidden = !all;
+    $("question").enterKeyHint = all ? "next" : "send";
     $("secrecy").textContent = all
       ? "Other people, including moderators, see only the totals on this page. The room's " +
         "operator can find out how you voted, as can anyone who uses your browser or your " +
@@ -162,6 +173,10 @@ export class Polls {
       : "This room supports only yes/no polls, and only people who are here now can vote.";
   }
 
+  openForm() {
+    if (this.on.hasName(() => this.openForm())) $("asking").showModal();
+  }
+
   ask() {
     const ask = {
       question: split($("question").value).join(" ").trim(),
@@ -169,7 +184,8 @@ export class Polls {
       seconds: Number($("seconds").value),
     };
     $("ask-error").textContent = faultOf(ask);
-    if (faultOf(ask) || !this.on.act({ ask })) return;
+    if (faultOf(ask) || !this.on.hasName(() => this.ask())) return;
+    this.on.act({ ask });
     $("question").value = $("choices").value = "";
     $("asking").close();
   }
@@ -183,8 +199,10 @@ export class Polls {
   }
 
   vote(card, choice) {
-    if (!this.on.act({ vote: [card.poll.id, choice] })) return;
-    this.lastVoted = card;
+    if (!this.on.hasName(() => this.vote(card, choice))) return;
+    this.on.act({ vote: [card.poll.id, choice] }, card.poll.question);
+    // The poll may have ended while the person chose a name.
+    if (card.element.isConnected) this.lastVoted = card;
     this.drawFront();
   }
 
@@ -254,12 +272,14 @@ export class Polls {
     this.drawFront();
   }
 
-  /** Chooses the one card that a phone shows above the chat: the first poll that waits for an
+  /** Chooses the one card that a phone shows above the chat: the newest poll that waits for an
    * answer, or else a new result, the vote that was just given, or the reason why there is none. */
   drawFront() {
     const unseen = [...this.cards.values()].filter(card => !card.isSeen);
-    const waiting = unseen.find(card => card.canVote);
-    const barred = unseen.find(card => card.poll.why);
+    const waiting = unseen.findLast(card => card.canVote);
+    const barred = unseen.findLast(card => card.poll.why);
+    // A result that came back after the vote would look like the result of that vote.
+    if (waiting) this.closed = null;
     const fresh = $("past").children[this.pastIds.indexOf(this.closed)];
     const front = waiting?.element ?? fresh ?? (this.lastVoted ?? barred)?.element;
     const former = $("polls").querySelector(".front");

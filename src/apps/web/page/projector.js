@@ -126,7 +126,8 @@ export class Projector {
     const describe = isOpen ? ofVotes : ofResult;
     $("projected-votes").textContent = poll ? describe({ ...poll, closed: null }) : "";
     $("projected-rule").hidden = !isOpen;
-    this.close.hidden = !poll?.closable;
+    this.close.hidden = !isOpen;
+    this.close.classList.toggle("for-moderators", !poll?.closable);
     this.tick();
     fit();
   }

@@ -17,7 +17,7 @@ import { Search } from "./search.js";
 import { Session, VERSION, randomId } from "./session.js";
 import { Status, announce, dismiss, notify, showQueue, succeed } from "./status.js";
 import { browser, missedSignOut, tab } from "./storage.js";
-import { ofAction, ofChange, ofSuccess, quoted } from "./texts.js";
+import { ofAction, ofChange, ofRejection, ofSuccess, quoted } from "./texts.js";
 import { forgetUsers, logOfUsers, ownClaims, recordUse } from "./users.js";
 import { folded } from "./words.js";
 
@@ -76,7 +76,7 @@ const projector = new Projector({ send, act, opened: () => invitation.show() });
 const exporter = new Export(send);
 const composer = new Composer(texts => {
   if (!hasName(() => composer.submit())) return false;
-  for (const text of texts) session.say(entry.you.name, text);
+  for (const text of texts) session.say(entry.name(), text);
   sendDue();
   reading.goToNewest();
   return true;
@@ -130,7 +130,7 @@ const on = {
     drawReader();
     if (!isNew) return;
     hasState = false;
-    for (const action of session.expire(Date.now())) report(action, "may not have been received.");
+    for (const action of session.expire(Date.now())) report({ action }, "may not have been received.");
     const askers = [reading, search, polls, projector, invitation, exporter, moderation.names];
     for (const part of askers) part.resume();
     sendDue();
@@ -174,17 +174,16 @@ const on = {
     }
     onAnswered();
   },
+  skipped([id, names]) {
+    const pending = session.pending(id);
+    if (pending) pending.skipped = names;
+  },
   done([id, why]) {
-    const action = session.onDone(id);
-    if (!action) return;
-    if (why) report(action, `was rejected. ${why}`);
-    else if (action.vote) onVoted(action.vote);
-    else if ("block_author" in action) succeed(ofSuccess(action));
-    const outcome = why
-      ? `${ofAction(action)} was rejected. ${why}`
-      : ofSuccess(moderation.names.withEarlierParts(action));
-    moderation.onDone(outcome, Boolean(why));
-    if (!why) announce(outcome);
+    const pending = session.pending(id);
+    if (!pending) return;
+    session.onDone(id);
+    if (why) onRejected(pending, why);
+    else onSucceeded(pending);
     sendDue();
   },
   state(state) {
@@ -239,6 +238,20 @@ function adoptLog() {
   session.log = room.log ?? session.log;
 }
 
+function onRejected(pending, why) {
+  moderation.onDone(report(pending, ofRejection(pending, why)), true);
+  moderation.names.selectAgain(pending.action);
+}
+
+function onSucceeded({ action, skipped }) {
+  const outcome = moderation.names.ofSuccess(action, skipped) ?? ofSuccess(action);
+  moderation.onDone(outcome, false);
+  announce(outcome);
+  if (action.vote) onVoted(action.vote);
+  else if ("block_author" in action) succeed(outcome);
+  else if (skipped && !$("managing").open) notify(outcome, { topic: "skipped" });
+}
+
 function onHidden(slots, authors) {
   reading.onHidden(slots, authors);
   for (const part of [search, attention, moderation]) part.remove(line => reading.isHidden(line));
@@ -256,6 +269,7 @@ function signedOut() {
   session = new Session(null);
   onQueueChanged();
   composer.set("");
+  entry.setClaim(null);
   location.reload();
 }
 
@@ -269,8 +283,8 @@ function beginAnew() {
     notify(`The room was restored or recreated, so this page was reset.${unsent}`);
     history.replaceState(null, "", location.pathname + location.search);
   }
-  for (const { action } of session.actions) {
-    report(action, "was not retried because the room was restored or recreated. " +
+  for (const pending of session.actions) {
+    report(pending, "was not retried because the room was restored or recreated. " +
       "It may have been lost.");
   }
   session = new Session(null);
@@ -287,25 +301,25 @@ function beginAnew() {
   link.lose();
 }
 
-/** Reports an action that was not done. A question can be asked again. */
-function report(action, outcome) {
+/** Reports an action that was not confirmed, and returns the text. A question can be asked again. */
+function report({ action, question }, outcome) {
+  const text = `${ofAction(action, question)} ${outcome}`;
   const again = action.ask && { action: "Ask again", onAction: () => polls.edit(action.ask) };
-  notify(`${ofAction(action)} ${outcome}`, again);
+  notify(text, again);
+  return text;
 }
 
 /** Returns whether the person has a name, and asks for one if not. `onNamed` follows the answer. */
 function hasName(onNamed) {
-  if (!entry.you.name) entry.ask(onNamed);
-  return Boolean(entry.you.name);
+  if (!entry.name()) entry.ask(onNamed);
+  return Boolean(entry.name());
 }
 
-/** Submits an action. Returns false if the person must choose a name first. */
-function act(action) {
-  if ((action.vote || action.ask) && !hasName()) return false;
-  session.act(action);
+/** Submits an action. A vote has the `question` of its poll. */
+function act(action, question) {
+  session.act(action, question);
   recordVotes(entry.you.claim);
   sendDue();
-  return true;
 }
 
 /** Records the queued votes, since the person can sign out before their answers. A page that was
@@ -325,7 +339,7 @@ function onVoted(vote) {
 function sendDue() {
   if (isAdmitted && session.needsHello()) reconnect();
   // The gateway handles lines and claims concurrently, so a line could overtake the claim of its name.
-  if (isAdmitted && !entry.isReclaiming) session.due().forEach(send);
+  if (isAdmitted && !entry.awaitsName()) session.due().forEach(send);
   onQueueChanged();
 }
 

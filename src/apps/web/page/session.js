@@ -88,8 +88,14 @@ export class Session {
     this.outbox.push({ number: this.last, name, text, from: this.next });
   }
 
-  act(action) {
-    this.actions.push({ id: randomId(), action });
+  /** Queues an action. A vote has the `question` of its poll, for a report after the poll's end. */
+  act(action, question) {
+    this.actions.push({ id: randomId(), action, question });
+  }
+
+  /** Returns the entry of `actions` with this id, if it has no answer yet. */
+  pending(id) {
+    return this.actions.find(it => it.id === id);
   }
 
   /** Removes and returns the actions whose repetition could take effect a second time. */
@@ -105,7 +111,9 @@ export class Session {
     this.sent = this.outbox.slice(0, WINDOW).filter(it => this.isCarried(it)).length;
     const lines = this.outbox.slice(from, this.sent);
     const actions = this.actions.slice(0, WINDOW).filter(it => !it.isSent);
-    for (const it of actions) Object.assign(it, { isSent: true, sentAt: it.sentAt ?? now });
+    for (const it of actions) {
+      Object.assign(it, { isSent: true, isRepeat: "sentAt" in it, sentAt: it.sentAt ?? now });
+    }
     return [
       ...lines.map(({ number, name, text }) => ({ say: [number, name, text] })),
       ...actions.map(({ id, action }) => ({ do: [id, action] })),

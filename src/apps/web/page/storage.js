@@ -54,7 +54,7 @@ export const missedSignOut = () => lastSignOut() !== signOutAtLoad;
 
 // A tab that showed another site during a sign-out still has the unsent text of the former user.
 if ((tab.get("signed-out") ?? signOutAtLoad) !== signOutAtLoad) {
-  for (const key of ["draft", "session", "reads"]) tab.set(key, null);
+  for (const key of ["draft", "session", "reads", "claim"]) tab.set(key, null);
 }
 tab.set("signed-out", signOutAtLoad);
 

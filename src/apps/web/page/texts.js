@@ -2,6 +2,9 @@
 
 const CLOCK = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
 
+/** The maximum number of names in a sentence. */
+const NAMES = 5;
+
 /** These functions write a time in the reader's language and zone. */
 const formatter = options => new Intl.DateTimeFormat([], options).format;
 export const time = formatter(CLOCK);
@@ -32,9 +35,9 @@ function phrase({ free_names: free, block_names: block, ...other }) {
   return ["close", "Closed", "the poll"];
 }
 
-/** Returns the subject of a sentence about an action. */
-export function ofAction(action) {
-  if (action.vote) return "Your vote";
+/** Returns the subject of a sentence about an action. `question` is that of a vote's poll. */
+export function ofAction(action, question) {
+  if (action.vote) return question ? `Your vote in the poll ${quoted(question)}` : "Your vote";
   if (action.ask) return `Your question ${quoted(action.ask.question)}`;
   const [verb, , object] = phrase(action);
   return `Your request to ${verb} ${object}`;
@@ -54,6 +57,21 @@ export function ofSuccess(action) {
   if (action.ask) return `${ofAction(action)} was posted.`;
   const [, past, object] = phrase(action);
   return `${past} ${object}.`;
+}
+
+/** Returns what follows `ofAction` if the gateway has rejected an action. The nodes forget the voters
+ * of a closed poll, so they also reject the repetition of a vote that they have counted. */
+export function ofRejection({ action, isRepeat }, why) {
+  return action.vote && isRepeat
+    ? "may have been counted. It was sent, but the connection was lost before the confirmation, " +
+      `and it cannot be sent again. ${why}`
+    : `was rejected. ${why}`;
+}
+
+/** Returns a few names for a sentence, and the number of the others. */
+export function ofNames(names) {
+  const first = names.slice(0, NAMES).map(quoted).join(", ");
+  return names.length > NAMES ? `${first} and ${names.length - NAMES} more` : first;
 }
 
 /** Returns the cause of failed connections and its remedy, from the answer to a plain request. */

@@ -53,7 +53,9 @@ fn create_download_directory() -> Result<PathBuf, Failed> {
 fn vote(browser: &Browser) -> Result<(), Failed> {
     browser.click_until("#polls-tab", &visible("#ask"))?;
     browser.click_until("#ask", &visible("#asking"))?;
-    browser.type_and_submit("#question", "Is it clear?")?;
+    browser.click_until("#question", "document.activeElement.id === 'question'")?;
+    browser.press("Is it clear?")?;
+    browser.click_until("#asking .main", &format!("!{}", visible("#asking")))?;
     browser.click_until(".vote :last-child", &visible(".vote [aria-pressed=true]"))?;
     browser.sees(".poll", "You have voted.1 vote")?;
     browser.sees(".vote [aria-pressed=true]", "No")?;

@@ -10,8 +10,8 @@ use crate::web::live::Live;
 /// About the narrowest window that WebKit's MiniBrowser allows.
 const PHONE_WIDTH: u32 = 450;
 
-/// Fails if the status of an outage is not a single line inside the header, or if the status keeps
-/// its space after the outage.
+/// Fails if the status of an outage is not a single line below the input box, or if the outage
+/// moves a control.
 pub(super) async fn status(engine: Engine) -> Result<(), Failed> {
     let site = Site::start().await?;
     let gateway = site.gateway(0, "")?;
@@ -19,8 +19,9 @@ pub(super) async fn status(engine: Engine) -> Result<(), Failed> {
     browser.resize(PHONE_WIDTH, 800)?;
     browser.enter(&site.address(0))?;
     browser.wait_for("!document.getElementById('state').textContent")?;
-    let height = "document.querySelector('header').offsetHeight";
-    let usual = browser.run(&format!("return {height}"))?;
+    let places = "return [...document.querySelectorAll('.tabs, .box')]
+        .map(it => it.getBoundingClientRect().top)";
+    let usual = browser.run(places)?;
 
     drop(gateway);
     browser.sees("#state", "No connection.")?;
@@ -28,9 +29,13 @@ pub(super) async fn status(engine: Engine) -> Result<(), Failed> {
         text.selectNodeContents(document.getElementById('state'));
         return text.getClientRects().length";
     assert_eq!(browser.run(lines)?, json!(1));
-    assert_eq!(browser.run(&format!("return {height} > {usual}"))?, json!(true));
+    assert_eq!(browser.run(places)?, usual);
+    let is_below = "const [box, state] = ['.box', '#state']
+            .map(it => document.querySelector(it).getBoundingClientRect());
+        return box.bottom <= state.top && state.bottom <= innerHeight";
+    assert_eq!(browser.run(is_below)?, json!(true));
     let _gateway = site.gateway(0, "")?;
-    browser.wait_for(&format!("{height} === {usual}"))
+    browser.wait_for("!document.getElementById('state').textContent")
 }
 
 /// Fails if a part of the dialog is shorter than its text, which then covers the next part.

@@ -108,8 +108,8 @@ impl Browser {
         self.repeat_until(expression, || self.click(selector))
     }
 
-    /// Repeats an input until the expression is true, as a user would: a control that has just
-    /// appeared or moved ignores input.
+    /// Repeats an input until the expression is true, as a user would: the page ignores a
+    /// tap or a key that could be the second half of a double one.
     fn repeat_until(
         &self,
         expression: &str,

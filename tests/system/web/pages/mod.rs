@@ -20,6 +20,7 @@ use crate::support::{
     Run, TIMEOUT, TestCluster, checkers, data, indelible, only, scale, test, test_if,
 };
 
+mod cleanup;
 mod daily;
 mod features;
 mod high_slots;
@@ -32,6 +33,7 @@ mod person;
 mod polls;
 mod projector;
 mod proxies;
+mod reading;
 mod room;
 mod secrets;
 mod sign_in;
@@ -115,6 +117,29 @@ pub(crate) fn tests() -> Vec<Trial> {
             NEEDS,
             votes::results_behind_open_polls,
         ),
+        test_if("web::pages::a_range_skips_the_moderators_names", NEEDS, cleanup::own_names),
+        test_if("web::pages::affected_names_are_listed_first", NEEDS, cleanup::shared_browser),
+        test_if(
+            "web::pages::unknown_browsers_prevent_hiding_by_name",
+            NEEDS,
+            cleanup::unknown_browsers,
+        ),
+        test_if("web::pages::an_already_freed_name_is_skipped", NEEDS, cleanup::already_freed),
+        test_if("web::pages::a_hidden_message_can_still_block", NEEDS, cleanup::hidden_by_author),
+        test_if("web::pages::a_reload_in_an_outage_can_moderate", NEEDS, cleanup::reload_in_outage),
+        test_if("web::pages::no_sign_in_key_is_posted", NEEDS, sign_in::any_key),
+        test_if("web::pages::copied_refers_to_the_shown_key", NEEDS, sign_in::copied),
+        test_if("web::pages::an_aimed_tap_counts_at_once", NEEDS, mistaps::aimed),
+        test_if("web::pages::an_old_result_never_covers_a_vote", NEEDS, votes::previous_result),
+        test_if("web::pages::an_unconfirmed_vote_is_not_rejected", NEEDS, votes::lost_confirmation),
+        test_if("web::pages::a_phone_shows_the_newest_poll", NEEDS, votes::newest_first),
+        test_if("web::pages::a_vote_waits_for_the_name", NEEDS, votes::before_the_name),
+        test_if("web::pages::enter_leads_to_the_choices", NEEDS, polls::enter_in_question),
+        test_if("web::pages::a_newcomer_is_asked_for_one_name", NEEDS, names::newcomer_in_outage),
+        test_if("web::pages::a_reloading_user_is_counted_once", NEEDS, names::counted_once),
+        test_if("web::pages::a_changed_code_is_not_incorrect", NEEDS, secrets::replaced_after_link),
+        test_if("web::pages::earlier_messages_keep_the_position", NEEDS, reading::position),
+        test_if("web::pages::the_hint_follows_a_code_block", NEEDS, reading::hint),
     ]
 }
 

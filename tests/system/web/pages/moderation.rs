@@ -187,7 +187,7 @@ pub(super) async fn queued() -> Result<(), Failed> {
     browser.sees("#close-room:indeterminate", "")?;
     check_layout(browser)?;
     browser.reload()?;
-    browser.sees("#alerts .queue", queue)?;
+    browser.sees("#outages .queue", queue)?;
 
     room.cluster.start(NodeId(0))?;
     browser.sees("#pinned", "Room 12")?;

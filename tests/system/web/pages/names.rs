@@ -44,6 +44,49 @@ pub(super) async fn late_refusal() -> Result<(), Failed> {
     browser.slot_of("once more to the end").map(drop)
 }
 
+/// Fails if a newcomer whose name is queued is asked for a name again, also after a reload, or if
+/// the queued messages are lost, whether the name is accepted or not.
+pub(super) async fn newcomer_in_outage() -> Result<(), Failed> {
+    let mut room = Room::start("").await?;
+    let (_ann, browser) = (room.visitor("ann").await?, &room.browser);
+    let mut tabs = Vec::new();
+    for host in ["a", "b"] {
+        tabs.push(Person::open(browser, &room.address(host))?);
+        browser.sees("#naming", "")?;
+    }
+    room.cluster.kill(NodeId(0));
+    for (tab, name) in tabs.iter().zip(["kim", "ann"]) {
+        tab.front()?.submit("#name", name)?;
+        browser.click("#name-cancel")?;
+        browser.submit("#text", &format!("I am {name}"))?;
+        assert_eq!(browser.run("return naming.open")?, json!(false));
+        browser.reload()?;
+        browser.sees("#me", &format!("Joining as {name}"))?;
+        browser.sees(".waits", &format!("I am {name}"))?;
+    }
+    room.cluster.start(NodeId(0))?;
+    browser.sees("#notices", "back in the input box")?;
+    assert_eq!(browser.run("return text.value")?, json!("I am ann"));
+    tabs[0].front()?.slot_of("I am kim")?;
+    browser.sees("#me", "You are kim")?;
+    browser.sees_no("#naming")
+}
+
+/// Fails if a named user who reloads during an outage also counts as a user without a name.
+pub(super) async fn counted_once() -> Result<(), Failed> {
+    let mut room = Room::start("").await?;
+    room.join("a", "ann")?;
+    let browser = &room.browser;
+    browser.sees("#names", "ann")?;
+    room.cluster.kill(NodeId(0));
+    browser.reload()?;
+    browser.sees("#since", "Too few nodes are up")?;
+    browser.sees("#names", "ann")?;
+    assert_eq!(browser.run("return names.textContent")?, json!("ann (you)"));
+    let _reader = room.gateway.tab(json!({})).await?;
+    browser.sees("#names", "1 without a name")
+}
+
 /// Fails if a change of case seems to work, if the dialog accepts a name that "Here now" cannot
 /// list, or if it rejects the longest one that works.
 pub(super) async fn limits() -> Result<(), Failed> {

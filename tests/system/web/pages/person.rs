@@ -23,6 +23,15 @@ impl<'b> Person<'b> {
         Ok(person)
     }
 
+    /// Opens an address in a new tab that has the size of a phone.
+    pub(super) fn on_phone(browser: &'b Browser, address: &str) -> Result<Person<'b>, Failed> {
+        let person = Person::open(browser, "about:blank")?;
+        let size = json!({ "width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": true });
+        browser.command("Emulation.setDeviceMetricsOverride", &size)?;
+        browser.go(address)?;
+        Ok(person)
+    }
+
     /// Switches to this tab.
     pub(super) fn front(&self) -> Result<&'b Browser, Failed> {
         self.browser.turn_to(&self.tab)?;
@@ -126,7 +135,8 @@ impl Browser {
         if !choices.is_empty() {
             self.fill("#choices", choices)?;
         }
-        self.submit("#question", question)
+        self.fill("#question", question)?;
+        self.click("#asking .main")
     }
 
     /// Clicks a button that asks once, and confirms slowly enough not to double-click.

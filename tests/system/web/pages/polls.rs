@@ -8,7 +8,7 @@ use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::room::Room;
-use crate::support::browser::Browser;
+use crate::support::browser::{Browser, ENTER};
 
 /// Fails if a poll that is hidden during a disconnect stays on the projector, under "All results"
 /// or in the screen reader's status line, or if a visible poll disappears with it.
@@ -83,6 +83,20 @@ fn only_asks(browser: &Browser, selector: &str) -> Result<(), Failed> {
     browser.sees(selector, "Really")?;
     assert_eq!(browser.run(&place)?, before, "{selector}");
     Ok(())
+}
+
+/// Fails if Enter in the question posts a yes/no poll, instead of leading to the choices.
+pub(super) async fn enter_in_question() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    room.join("a", "ann")?;
+    let browser = &room.browser;
+    browser.click("#ask")?;
+    browser.submit("#question", "Which room?")?;
+    assert_eq!(browser.run("return document.activeElement.id")?, json!("choices"));
+    browser.press(&format!("12{ENTER}14"))?;
+    browser.click("#asking .main")?;
+    browser.sees(".poll", "Which room?1214")?;
+    browser.sees_no(".poll + .poll")
 }
 
 /// Fails if "All results" or the export of results gives up when it starts during an outage.

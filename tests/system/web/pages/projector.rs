@@ -54,11 +54,12 @@ pub(super) async fn poll() -> Result<(), Failed> {
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;
     browser.go(&link("b"))?;
     browser.join("Kim")?;
-    browser.click(".vote :nth-child(2)")?;
     sees_one_card(&browser, "A break?")?;
-    browser.click(".poll.open .vote :first-child")?;
-    browser.sees(".poll", "You have voted.")?;
-    sees_one_card(&browser, "A break?")?;
+    browser.click(".front .vote :first-child")?;
+    browser.sees(".front.open", "How long")?;
+    browser.click(".front .vote :nth-child(2)")?;
+    browser.sees(".front", "You have voted.")?;
+    sees_one_card(&browser, "How long")?;
 
     teacher.front()?.sees("#projected-votes", "2 votes")?;
     browser.confirm("#projecting .close")?;

@@ -1,7 +1,7 @@
 //! A one-node cluster with a gateway and a browser, for tests of a single behavior.
 
 use libtest_mimic::Failed;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::person::Person;
 use super::running_all;
@@ -9,7 +9,16 @@ use crate::support::TestCluster;
 use crate::support::browser::Browser;
 use crate::web::gateway::tab::{Tab, Web};
 
-const SECRET: &str = "chalk-and-talk";
+pub(super) const SECRET: &str = "chalk-and-talk";
+
+impl Tab {
+    /// Opens a yes/no poll that outlasts the test.
+    pub(super) async fn ask(&mut self, question: &str) -> Result<(), Failed> {
+        let ask = json!({ "ask": { "question": question, "seconds": 86400 } });
+        assert_eq!(self.act(ask).await?, Value::Null);
+        Ok(())
+    }
+}
 
 pub(super) struct Room {
     pub(super) browser: Browser,

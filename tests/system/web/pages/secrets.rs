@@ -9,6 +9,22 @@ use super::person::Person;
 use super::{Gateway, running_all};
 use crate::support::browser::Browser;
 
+/// Fails if a user who came by a link is told that the code is incorrect when it has changed, or if
+/// a mistyped new code is called changed.
+pub(super) async fn replaced_after_link() -> Result<(), Failed> {
+    let (cluster, ports) = (running_all(1).await?, Ports::reserve(1)?);
+    cluster.expect_warnings(&["the previous one is no longer valid", "incorrect join code"]);
+    fs::write(cluster.path("code"), "blue heron")?;
+    let _gateway = Gateway::with_flags(&cluster, ports.port(0), "--join-code-file=code")?;
+    let browser = Browser::start()?;
+    Person::open(&browser, &format!("http://127.0.0.1:{}/#code=blue%20heron", ports.port(0)))?;
+    browser.join("ann")?;
+    fs::write(cluster.path("code"), "grey heron")?;
+    browser.sees("#code-error", "join code for this room has changed")?;
+    browser.submit("#code", "green heron")?;
+    browser.sees("#code-error", "Incorrect join code")
+}
+
 /// Fails if a moderator loses the rights without a word, if the browser keeps the former secret, or
 /// if the new join code interrupts typing, or costs the person's name or draft.
 pub(super) async fn replaced() -> Result<(), Failed> {

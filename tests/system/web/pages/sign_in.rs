@@ -93,6 +93,57 @@ pub(super) async fn kept_private() -> Result<(), Failed> {
     browser.forgets(secret)
 }
 
+/// Fails if a shortened key or another browser's key can be posted, also past the page's own check,
+/// or if a name of repeated letters counts as a key.
+pub(super) async fn any_key() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let (browser, secret) = (&room.browser, secret_of_ann(&room)?);
+    browser.submit("#text", &secret[..31])?;
+    browser.sees("#notices", "contains your sign-in key")?;
+
+    let key = format!("name=ann&secret={secret}");
+    room.join("b", &"a".repeat(24))?;
+    for text in [&key, &key[..key.len() - 1]] {
+        browser.submit("#text", text)?;
+        browser.sees("#notices", "contains a sign-in key")?;
+        assert_eq!(browser.run("return text.value")?, json!(text));
+        browser.click("#notices button")?;
+    }
+    let mut eve = room.visitor("eve").await?;
+    let ask = json!({ "ask": { "question": key, "seconds": 60 } });
+    for error in [eve.say("eve", &key).await?, eve.act(ask).await?] {
+        assert!(error.to_string().contains("contains a sign-in key"), "{error}");
+    }
+    browser.say("nothing else")?;
+    assert_eq!(browser.lines()?.as_array().map(Vec::len), Some(1));
+    Ok(())
+}
+
+/// Fails if the button still claims that the key is copied in a reopened dialog, or after another
+/// tab has changed the name.
+pub(super) async fn copied() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let (browser, first) = (&room.browser, room.join("a", "ann")?);
+    let label = || browser.run("return document.getElementById('copy').textContent");
+    for _ in 0..2 {
+        browser.click("#me")?;
+        browser.click("#device summary")?;
+        assert_eq!(label()?, json!("Copy"));
+        browser.click("#copy")?;
+        assert_eq!(label()?, json!("Copied"));
+        browser.click("#name-cancel")?;
+    }
+    browser.click("#me")?;
+    browser.click("#device summary")?;
+    browser.click("#copy")?;
+    Person::open(browser, &room.address("a"))?;
+    browser.click("#me")?;
+    browser.join("annie")?;
+    first.front()?.sees("#me", "You are annie")?;
+    assert_eq!(label()?, json!("Copy"));
+    Ok(())
+}
+
 /// Fails if a wrong key gets no error or blocks the right one, if the dialog keeps an old error, or
 /// if a room without a moderator advises asking one.
 pub(super) async fn mistyped() -> Result<(), Failed> {

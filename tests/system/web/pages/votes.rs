@@ -74,8 +74,102 @@ pub(super) async fn too_late() -> Result<(), Failed> {
     browser.click("#projecting .cancel")?;
     assert_eq!(room.assistant().await?.act(json!({ "close": 1 })).await?, Value::Null);
     browser.reconnect()?;
-    browser.sees("#notices", "Your vote was rejected.")?;
+    browser.sees("#notices", "Lunch?\u{2069}” was rejected. The poll is closed.")?;
     browser.sees("#past", "Lunch?Yes 0No 0")
+}
+
+/// Fails if a counted vote is reported as rejected because its confirmation was lost and the poll
+/// has closed, or if the report does not name the poll.
+pub(super) async fn lost_confirmation() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let mut ann = room.visitor("ann").await?;
+    ann.ask("Lunch?").await?;
+    room.join("a", "kim")?;
+    let browser = &room.browser;
+    browser.run(
+        "const { send } = WebSocket.prototype;
+         WebSocket.prototype.send = function (text) {
+             send.call(this, text);
+             if (!text.startsWith('{\"do\"')) return;
+             WebSocket.prototype.send = send;
+             window.Socket = WebSocket;
+             window.WebSocket = { OPEN: Socket.OPEN };
+             window.deaf = Object.assign(this, { onmessage: null });
+         }",
+    )?;
+    browser.click(".poll.open .vote :first-child")?;
+    ann.poll(|poll| poll["voted"] == 1).await?;
+    assert_eq!(ann.act(json!({ "close": 1 })).await?, Value::Null);
+    browser.run("deaf.close()")?;
+    browser.sees("#since", "No connection since")?;
+    browser.reconnect()?;
+    browser.sees("#past", "Lunch?Yes 1No 0")?;
+    browser.sees("#notices", "Your vote")?;
+    let notice = browser.run("return notices.textContent")?.to_string();
+    assert!(notice.contains("Lunch?") && notice.contains("may have been counted"), "{notice}");
+    assert!(!notice.contains("rejected"), "{notice}");
+    Ok(())
+}
+
+/// Fails if the result of the previous poll covers a vote that waits or was counted, or if the
+/// result of the new poll does not show.
+pub(super) async fn previous_result() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let (browser, mut ann) = (&room.browser, room.visitor("ann").await?);
+    Person::on_phone(browser, &room.address("a"))?;
+    browser.join("kim")?;
+    ann.ask("Lunch?").await?;
+    browser.sees(".front.open", "Lunch?")?;
+    assert_eq!(ann.act(json!({ "close": 1 })).await?, Value::Null);
+    browser.sees("#past .front", "Lunch?")?;
+    ann.ask("A break?").await?;
+    browser.sees(".front.open", "A break?")?;
+    browser.disconnect()?;
+    browser.click(".front .vote :first-child")?;
+    browser.sees(".front", "Your vote is queued")?;
+    browser.reconnect()?;
+    browser.sees(".front", "You have voted.1 vote")?;
+    assert_eq!(ann.act(json!({ "close": 2 })).await?, Value::Null);
+    browser.sees("#past .front", "A break?Yes 1No 0")
+}
+
+/// Fails if an older poll covers a new one on a phone, or does not return after the vote.
+pub(super) async fn newest_first() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let (browser, mut ann) = (&room.browser, room.visitor("ann").await?);
+    ann.ask("Lunch?").await?;
+    Person::on_phone(browser, &room.address("a"))?;
+    browser.join("kim")?;
+    browser.sees(".front.open", "Lunch?")?;
+    ann.ask("Is it clear?").await?;
+    browser.sees(".front.open", "Is it clear?")?;
+    browser.click(".front .vote :first-child")?;
+    browser.sees(".front.open", "Lunch?")
+}
+
+/// Fails if the choice of a reader is dropped when the reader enters a name, or if a choice is
+/// cast later although the reader has declined to enter one.
+pub(super) async fn before_the_name() -> Result<(), Failed> {
+    let room = Room::start("").await?;
+    let (browser, mut ann) = (&room.browser, room.visitor("ann").await?);
+    ann.ask("Lunch?").await?;
+    Person::on_phone(browser, &room.address("a"))?;
+    browser.click("#name-cancel")?;
+    browser.click(".front .vote :first-child")?;
+    browser.click("#name-cancel")?;
+    browser.click(".front .vote :last-child")?;
+    browser.join("kim")?;
+    browser.sees(".front", "You have voted.1 vote")?;
+    browser.sees(".vote [aria-pressed]", "No")?;
+
+    Person::on_phone(browser, &room.address("b"))?;
+    browser.click("#name-cancel")?;
+    browser.click(".front .vote :first-child")?;
+    browser.click("#name-cancel")?;
+    browser.click("#me")?;
+    browser.join("ben")?;
+    browser.say("not yet")?;
+    browser.sees(".front.open", "1 vote")
 }
 
 /// Fails if a new gateway looks for results only among the newest polls, which are all open.
