@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -19,6 +19,7 @@ use super::query_client::QueryClient;
 use crate::client::{self, ClusterIdentity, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
+use crate::server::now_ms;
 use crate::wire::client::NodeStatus;
 
 /// The interval between status requests to all nodes.
@@ -250,10 +251,4 @@ async fn watch_leader(cluster: Cluster, queries: QueryClient, publish: Publisher
 
 async fn is_running(cluster: &Cluster, node: NodeId) -> bool {
     Probe::find_node(cluster, node, PROBE_TIMEOUT).await.is_ok()
-}
-
-/// Returns the time in milliseconds since 1970.
-pub(super) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cached::Cached;
 use super::frames::{OpenPoll, PastPoll, Unreachable};
-use super::nodes::now_ms;
 use super::people::Presence;
 use super::person::Person;
 use super::text::shown;
 use crate::cluster::Cluster;
+use crate::server::now_ms;
 use crate::services::all::client::RoomClient;
 use crate::services::all::messages::PAGE_POLLS_MAX;
 use crate::services::all::{self, Query};
