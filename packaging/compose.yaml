@@ -57,10 +57,10 @@ services:
   page:
     <<: *container
     restart: unless-stopped
-    entrypoint: ["indelible-page"]
     command: ["web", "--listen", "0.0.0.0:7080"]
     environment:
       <<: *cluster
+      # While this is a loopback address, the room needs no join code, and serves only this machine.
       INDELIBLE_PUBLISH: ${INDELIBLE_PUBLISH:-127.0.0.1}
       HEALTH_PORT: "7080"
       HEALTH_PATH: /readyz

@@ -6,6 +6,10 @@
 //!
 //! A proxy may rewrite the host or drop its port. An origin whose name the operator has allowed is
 //! therefore accepted even if it differs from the host.
+//!
+//! A page that asks for no secret may serve only this machine. Its listening address cannot ensure
+//! that, because a local proxy connects from loopback, too. So each request is checked for the
+//! traces of a proxy: a forwarding header, or a host or origin other than loopback.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,6 +37,12 @@ pub(super) const NO_UPGRADE: &str = "A proxy is not forwarding WebSocket connect
     For nginx, add: proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
     proxy_set_header Connection upgrade;";
 
+/// The error text for a request from a different machine to a room that serves only this one.
+const LOCAL_ONLY: &str = "This room has no join code or login, so it accepts only direct \
+    connections to localhost. To serve other machines or use a proxy, restart the gateway with \
+    --join-code-file FILE (or INDELIBLE_JOIN_CODE), or with a proxy's login in --user-header. To \
+    admit everyone, pass --open (or INDELIBLE_WEB_OPEN=1).\n";
+
 /// The allowed hosts and origins of a web page, and its content security policy.
 #[derive(Clone, Debug)]
 pub struct Guard {
@@ -43,6 +53,8 @@ pub struct Guard {
     warnings: Warnings,
     /// Whether the command has the flag `--host`.
     has_host_flag: bool,
+    /// Whether requests from other machines are refused.
+    is_local_only: bool,
 }
 
 impl Guard {
@@ -80,12 +92,17 @@ impl Guard {
         let policy = policy.unwrap_or(HeaderValue::from_static("default-src 'none'"));
         let all = |urls: &[String]| urls.iter().map(|url| authority_of(url)).collect();
         let (names, others, warnings) = (all(names), all(others), Warnings::default());
-        Guard { names, others, policy, warnings, has_host_flag: true }
+        Guard { names, others, policy, warnings, has_host_flag: true, is_local_only: false }
     }
 
     /// Returns a guard for a command that allows no DNS names.
     pub(crate) fn for_addresses() -> Guard {
         Guard { has_host_flag: false, ..Guard::new(&[], &[]) }
+    }
+
+    /// Sets whether requests from other machines are refused.
+    pub(super) fn local_only(self, is_local_only: bool) -> Guard {
+        Guard { is_local_only, ..self }
     }
 
     /// Returns advice on how to allow access under this host name.
@@ -102,7 +119,12 @@ impl Guard {
     /// Returns the reason to refuse a request with these headers.
     pub(crate) fn refusal(&self, headers: &HeaderMap) -> Option<String> {
         let host = text(headers, header::HOST);
-        self.host_refusal(&host).or_else(|| self.cross_origin_refusal(headers))
+        let refusal = self.host_refusal(&host).or_else(|| self.cross_origin_refusal(headers));
+        if self.is_local_only && !is_from_this_machine(headers) {
+            // With both reasons, the operator can add all missing flags in one restart.
+            return Some(format!("{LOCAL_ONLY}{}", refusal.unwrap_or_default()));
+        }
+        refusal
     }
 
     /// Like [`Guard::refusal`], but accepts any host. That is no protection from DNS rebinding.
@@ -149,6 +171,28 @@ impl Guard {
             )
         })
     }
+}
+
+/// Whether a request has a header that proxies add.
+pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.keys().map(HeaderName::as_str).any(|name| {
+        matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
+    })
+}
+
+/// Whether a request shows no trace of a proxy or of a different machine.
+fn is_from_this_machine(headers: &HeaderMap) -> bool {
+    let names_loopback = |header: HeaderName| {
+        let authority = authority_of(&text(headers, header));
+        let name = split(&authority).0;
+        name == "localhost"
+            || name.ends_with(".localhost")
+            || address(name).is_some_and(|address| address.to_canonical().is_loopback())
+    };
+    // By default, nginx adds no header and replaces the host. Only the origin then reveals it.
+    !is_forwarded(headers)
+        && names_loopback(header::HOST)
+        && (!headers.contains_key(header::ORIGIN) || names_loopback(header::ORIGIN))
 }
 
 /// Returns the value of a header in lower case, cut to the maximum length of a DNS name.

@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
 
 use super::button_key::ButtonKey;
+use super::guard::is_forwarded;
 use super::site::{self, File, Tab};
 use super::{PAGE, STYLE};
 use crate::apps::replay::Moment;
@@ -230,9 +231,6 @@ fn is_here(browser: IpAddr, own: IpAddr) -> bool {
 /// Whether a request comes directly from a local browser, and not through a local proxy. A proxy is
 /// recognised by its forwarding headers, or by a foreign `Host` or `Origin`.
 pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -> bool {
-    let is_of_proxy = |name: &str| {
-        matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
-    };
     let is_direct = |value: &HeaderValue| {
         let Ok(uri) = Uri::try_from(value.as_bytes()) else { return false };
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -241,7 +239,7 @@ pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -
             || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || is_own(ip))
     };
     is_here(browser, own.ip())
-        && !headers.keys().any(|name| is_of_proxy(name.as_str()))
+        && !is_forwarded(headers)
         && [header::HOST, header::ORIGIN].iter().filter_map(|it| headers.get(it)).all(is_direct)
 }
 

@@ -42,7 +42,9 @@ impl Gateway {
         port: u16,
         flags: &str,
     ) -> Result<Gateway, Failed> {
-        Gateway::listen(cluster.command(&format!("web {flags}")), port, cluster.folder())
+        let mut command = cluster.command(&format!("web {flags}"));
+        open_to_hosts(&mut command);
+        Gateway::listen(command, port, cluster.folder())
     }
 
     /// The log goes into the folder of a cluster, whose final checks read it.
@@ -58,4 +60,13 @@ impl Gateway {
         assert_eq!(line, format!("The room is open at http://127.0.0.1:{port}/"));
         Ok(gateway)
     }
+}
+
+/// Opens the room of a gateway that has `--host`. Tests give each person a host name, because a
+/// browser keeps a separate storage for each name, and a closed room would serve only localhost.
+pub(crate) fn open_to_hosts(command: &mut Command) -> &mut Command {
+    if command.get_args().any(|word| word.as_encoded_bytes().starts_with(b"--host")) {
+        command.env("INDELIBLE_WEB_OPEN", "1");
+    }
+    command
 }

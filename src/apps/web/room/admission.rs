@@ -69,13 +69,16 @@ pub(crate) struct Secrets {
     pub(crate) moderator: Option<Secret>,
 }
 
-/// The operator's rules for admission. By default, everybody is admitted and nobody moderates.
+/// The operator's rules for admission. By default, only this machine is served, and nobody
+/// moderates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
     pub(crate) secrets: watch::Sender<Secrets>,
     /// The header in which a trusted proxy gives the name of the user.
     pub(crate) user_header: Option<HeaderName>,
     pub(crate) trusted_proxies: Vec<IpNet>,
+    /// Whether other machines are served even without a join code or a login.
+    pub(crate) is_open: bool,
 }
 
 /// An admitted browser.

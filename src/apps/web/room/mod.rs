@@ -225,6 +225,7 @@ pub(crate) async fn serve_with(
     limit_unsent(&listener, UNSENT_BYTES_MAX);
     let is_private = rules.secrets.borrow().join_code.is_some() || rules.user_header.is_some();
     let guard = Guard::for_gateways(&hosts, &others, is_private);
+    let guard = guard.local_only(!is_private && !rules.is_open);
     let hub = Arc::new(Hub::open(clusters, others, Admission::new(rules)));
     let tabs = TaskTracker::new();
     let counted = tabs.clone();

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::reach::Reach;
+use super::reach::{self, Reach};
 use super::secrets::{SecretSource, SecretSources};
 use super::usage;
 use crate::apps::web::monitor::GatewayMonitor;
@@ -32,7 +32,8 @@ pub(crate) struct PageArgs {
     others: Vec<String>,
     /// Allowed host name for the web UI, in addition to IP addresses and localhost. Use NAME:PORT
     /// to allow only one port. Include the name or address of any proxy, and the host names in
-    /// --others. Also applies to the API, unless API tokens are configured
+    /// --others. Requests for such a name need a join code, a login or --open. Also applies to the
+    /// API, unless API tokens are configured
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,
@@ -155,6 +156,7 @@ impl WebPage {
             secrets: secrets.hashes.clone(),
             user_header: args.user_header.clone(),
             trusted_proxies: args.trusted_proxy.clone(),
+            is_open: args.open,
         };
         let settings = Settings { hosts: args.host.clone(), others: args.others.clone(), rules };
         Ok(WebPage { listener, address, flag, settings, secrets })
@@ -162,7 +164,9 @@ impl WebPage {
 
     /// Whether other machines can reach the page. A proxy serves them even from loopback.
     pub(crate) fn is_exposed(&self) -> bool {
-        listener::is_exposed(&self.address) || !self.settings.rules.trusted_proxies.is_empty()
+        let is_port_exposed =
+            listener::is_exposed(&self.address) && !reach::is_published_on_loopback();
+        is_port_exposed || !self.settings.rules.trusted_proxies.is_empty()
     }
 
     /// Requires the join code in this file. Returns a link to the page that includes the code.

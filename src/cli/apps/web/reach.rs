@@ -1,7 +1,7 @@
 //! Who can connect to a gateway's port, for its startup message.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::cli::common::volume;
 use crate::server::transport::listener;
@@ -31,6 +31,14 @@ impl Reach {
             true | false => Reach::Address,
         }
     }
+}
+
+/// Whether this container's ports are published only on the host's loopback. A gateway must listen
+/// on all addresses of its container, so Compose passes the host's address in a variable.
+pub(super) fn is_published_on_loopback() -> bool {
+    let host = std::env::var("INDELIBLE_PUBLISH").unwrap_or_default();
+    let host = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    volume::is_in_container() && host.is_ok_and(|host| host.is_loopback())
 }
 
 /// Returns this machine's addresses beyond loopback. In the kernel's routing table, the line after

@@ -22,6 +22,7 @@ use crate::support::{
 
 mod benchmarks;
 mod export;
+mod local_only;
 mod moderation;
 mod room;
 mod service;
@@ -52,6 +53,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         .chain(room::tests())
         .chain(moderation::tests())
         .chain(export::tests())
+        .chain(local_only::tests())
         .chain(service::tests())
         .chain(benchmarks::tests())
         .collect()

@@ -19,6 +19,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async_with_config};
 
+use crate::support::gateway::open_to_hosts;
 use crate::support::http::{Answer, Http};
 use crate::support::{BACKGROUND, Child, Run, TIMEOUT, TestCluster, indelible, until};
 
@@ -34,7 +35,7 @@ impl Web {
     /// Starts a gateway for these clusters, with these flags.
     pub(crate) fn of(clusters: &[&TestCluster], flags: &str) -> Result<Web, Failed> {
         let files = clusters.iter().map(|cluster| cluster.cluster_file());
-        Web::start(clusters[0], indelible(&format!("web {flags} -f")).args(files))
+        Web::start(clusters[0], open_to_hosts(indelible(&format!("web {flags} -f")).args(files)))
     }
 
     /// Starts a command on a free port, and waits until it listens. The log goes into the folder of

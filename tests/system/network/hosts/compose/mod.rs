@@ -202,6 +202,12 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
     assert!(get(&engine, 7080, "/", "")?.body.contains("INDELIBLE_WEB_HOST=class.example"));
     assert_eq!(get(&engine, 7080, "/livez", "")?.status, 200);
     assert!(get(&engine, 7081, "/livez", "").is_err());
+    // The engine passes on the requests of a browser on the host, and those of a proxy there.
+    let on_host =
+        Http::new(format!("{}:7080", engine.address("page"))).with("Host: 127.0.0.1:7080");
+    on_host.fetch("GET /", "")?.expect(200)?;
+    let proxied = on_host.with("X-Forwarded-For: 192.0.2.7").fetch("GET /", "")?.expect(403)?;
+    assert!(proxied.contains("INDELIBLE_JOIN_CODE"), "{proxied}");
 
     engine.stop("page").await?;
     engine.set_env("INDELIBLE_PUBLISH=0.0.0.0")?;
