@@ -6,7 +6,6 @@ mod secrets;
 
 use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
 use futures_util::future::OptionFuture;
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +14,7 @@ use super::api::{Api, ApiArgs, EntryRule};
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
 use crate::cli::common::args::{ClusterArgs, check_rereadable, service};
-use crate::cli::common::certificate::{Holder, Selection, TlsFlag};
+use crate::cli::common::certificate::{Holder, Selection, TlsFlag, TlsParser};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::suggested_flags::SuggestedFlags;
 use crate::cli::common::{address, environment, given_id};
@@ -98,7 +97,7 @@ pub(crate) struct WebArgs {
     /// TLS mode for connections to the nodes: `require` (the default with a certificate), `prefer`
     /// while the cluster migrates to TLS, or `off`
     #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require")]
-    #[arg(value_enum, hide_possible_values = true)]
+    #[arg(value_parser = TlsParser, hide_possible_values = true)]
     tls: Option<TlsFlag>,
     #[command(flatten)]
     page: PageArgs,
@@ -171,13 +170,12 @@ fn cluster_files(args: &WebArgs) -> &[PathBuf] {
 /// Returns the flags with which a different command connects to each of the clusters.
 fn suggested_flags(args: &WebArgs, clusters: &[Cluster]) -> Result<Vec<String>, Failure> {
     let files = if args.replicas.is_empty() { cluster_files(args) } else { &[] };
-    let tls = args.tls.and_then(|mode| mode.to_possible_value());
     let of_cluster = |(at, cluster): (usize, &Cluster)| {
         let flags = SuggestedFlags {
             file: files.get(at).map(PathBuf::as_path),
             cluster_id: id_in_flag(args, at, clusters.len())?,
             certs: args.certs.get(at).or(args.certs.first()).map(PathBuf::as_path),
-            tls: tls.as_ref().map(|value| value.get_name()),
+            tls: args.tls.map(TlsFlag::name),
         };
         Ok(flags.words(cluster))
     };

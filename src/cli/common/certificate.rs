@@ -3,7 +3,12 @@
 //! Only a cluster file with a `[tls]` table enables the search. Certificates that were created for
 //! a later move to TLS therefore change nothing.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+
+use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{Arg, Command};
 
 use super::exit::{Failure, Status};
 use super::shell::quote_os;
@@ -19,6 +24,60 @@ pub(crate) enum TlsFlag {
     Off,
     Prefer,
     Require,
+    /// `INDELIBLE_TLS=off`. The variable may be left over from before the cluster used TLS, so it
+    /// overrides no certificate.
+    #[value(skip)]
+    OffInEnvironment,
+}
+
+impl TlsFlag {
+    pub(crate) fn is_off(self) -> bool {
+        matches!(self, TlsFlag::Off | TlsFlag::OffInEnvironment)
+    }
+
+    /// Returns the value as it is written on a command line.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            TlsFlag::Off | TlsFlag::OffInEnvironment => "off",
+            TlsFlag::Prefer => "prefer",
+            TlsFlag::Require => "require",
+        }
+    }
+}
+
+/// Parses `--tls`, and distinguishes the flag from its environment variable.
+#[derive(Clone)]
+pub(crate) struct TlsParser;
+
+impl TypedValueParser for TlsParser {
+    type Value = TlsFlag;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<TlsFlag, clap::Error> {
+        EnumValueParser::new().parse_ref(command, arg, value)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<TlsFlag, clap::Error> {
+        Ok(match (self.parse_ref(command, arg, value)?, source) {
+            (TlsFlag::Off, ValueSource::EnvVariable) => TlsFlag::OffInEnvironment,
+            (flag, _) => flag,
+        })
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        let flags = <TlsFlag as clap::ValueEnum>::value_variants().iter();
+        Some(Box::new(flags.map(|flag| PossibleValue::new(flag.name()))))
+    }
 }
 
 /// The kind of process that needs a certificate.
@@ -42,6 +101,7 @@ impl Selection<'_> {
     pub(crate) fn select(self, holder: Holder) -> Result<Option<(Mode, PathBuf)>, Failure> {
         let mode = match self.tls {
             Some(TlsFlag::Off) => return Ok(None),
+            Some(TlsFlag::OffInEnvironment) => return self.check_absent(holder).map(|()| None),
             Some(TlsFlag::Prefer) => Mode::Prefer,
             Some(TlsFlag::Require) | None => Mode::Require,
         };
@@ -69,6 +129,25 @@ impl Selection<'_> {
         self.file.map_or_else(|| "certs".into(), |file| file.with_file_name("certs"))
     }
 
+    /// Fails if this process has a certificate, which `INDELIBLE_TLS=off` would disable.
+    fn check_absent(self, holder: Holder) -> Result<(), Failure> {
+        let found = match (self.certs, holder) {
+            (Some(given), _) => Some(format!("{} (--certs or INDELIBLE_CERTS)", quote_os(given))),
+            (None, Holder::Node(_)) => self.search(holder)?.map(quote_os),
+            // For a client, the search would fail unless there is exactly one certificate.
+            (None, Holder::Client) if self.has_tls_table()? => {
+                client_directories(&self.default_directory()).first().map(quote_os)
+            }
+            (None, Holder::Client) => None,
+        };
+        let Some(found) = found else { return Ok(()) };
+        let line = format!(
+            "INDELIBLE_TLS=off would ignore the certificate in {found}. To use TLS, unset \
+             INDELIBLE_TLS. To run without TLS, pass --tls off"
+        );
+        Err(Failure::new(Status::Usage, line))
+    }
+
     fn search(self, holder: Holder) -> Result<Option<PathBuf>, Failure> {
         if !self.has_tls_table()? {
             return Ok(None);
@@ -90,10 +169,14 @@ pub(crate) fn node_directory(directory: &Path, NodeId(id): NodeId) -> PathBuf {
     directory.join(format!("node-{id}"))
 }
 
+fn client_directories(directory: &Path) -> Vec<PathBuf> {
+    let names = certs::owners(directory, "client-");
+    names.iter().map(|name| directory.join(format!("client-{name}"))).collect()
+}
+
 /// Returns the only client certificate. Guessing among several could act under the wrong name.
 fn only_client(directory: &Path) -> Result<PathBuf, Failure> {
-    let names = certs::owners(directory, "client-");
-    let found: Vec<_> = names.iter().map(|name| directory.join(format!("client-{name}"))).collect();
+    let found = client_directories(directory);
     let out = quote_os(directory);
     let line = match found.as_slice() {
         [only] => return Ok(only.clone()),

@@ -10,12 +10,11 @@ use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
 use clap::builder::{BoolishValueParser, PathBufValueParser, Resettable, TypedValueParser};
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::args::ClusterArgs;
-use super::certificate::TlsFlag;
 use super::{home, paths};
 use crate::cluster::{Access, Cluster};
 use crate::wire::cluster_id::ClusterId;
@@ -33,34 +32,13 @@ pub(crate) fn parse(command: fn() -> Command, line: &[OsString]) -> Result<ArgMa
     let given = command().ignore_errors(true).try_get_matches_from(line);
     let given = given.map_err(|error| (error, Vec::new()))?;
     let settled = || filter_env(command(), &given);
-    let parsed = settled().try_get_matches_from(line).map_err(|error| {
+    settled().try_get_matches_from(line).map_err(|error| {
         let mut settled = settled();
         // An `Arg` can only be formatted after `build`.
         settled.build();
         let variables = causing_variables(&error, &settled, &given);
         (error, variables)
-    })?;
-    check_tls_off(&parsed).map_err(|error| (error, Vec::new()))?;
-    Ok(parsed)
-}
-
-/// Refuses `INDELIBLE_TLS=off` beside a certificate. The variable may be left over from before the
-/// cluster used TLS, so only the flag `--tls off` may override a certificate.
-fn check_tls_off(parsed: &ArgMatches) -> Result<(), clap::Error> {
-    let is_off = matches!(parsed.try_get_one("tls"), Ok(Some(TlsFlag::Off)));
-    if is_off && parsed.value_source("tls") == Some(ValueSource::EnvVariable) {
-        let certs = match parsed.value_source("certs") {
-            Some(ValueSource::CommandLine) => "--certs",
-            Some(_) => "INDELIBLE_CERTS",
-            None => return Ok(()),
-        };
-        let line = format!(
-            "INDELIBLE_TLS=off would ignore the certificate in {certs}. To use TLS, unset \
-             INDELIBLE_TLS. To run without TLS, remove {certs} or pass --tls off\n"
-        );
-        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, line));
-    }
-    parsed.subcommand().map_or(Ok(()), |(_, below)| check_tls_off(below))
+    })
 }
 
 /// Returns the command without the environment variables that are unset or overridden by flags.

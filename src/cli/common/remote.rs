@@ -3,10 +3,8 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
-
 use super::args::ClusterArgs;
-use super::certificate::{Holder, Selection, TlsFlag};
+use super::certificate::{Holder, Selection, TlsFlag, TlsParser};
 use super::exit::{Failure, Status};
 use super::suggested_flags::SuggestedFlags;
 use super::{environment, given_id};
@@ -37,7 +35,7 @@ pub(crate) struct RemoteArgs {
     /// `prefer` also allows unencrypted ones while the cluster migrates to TLS, and `off` disables
     /// TLS. A node without a certificate needs `off` to listen beyond loopback
     #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require", help_heading = HEADING)]
-    #[arg(value_enum, hide_possible_values = true)]
+    #[arg(value_parser = TlsParser, hide_possible_values = true)]
     tls: Option<TlsFlag>,
 }
 
@@ -102,12 +100,12 @@ impl RemoteArgs {
 
     /// Whether the flags ask for encrypted connections.
     pub(crate) fn wants_tls(&self) -> bool {
-        self.tls.map_or(self.certs.is_some(), |allowed| allowed != TlsFlag::Off)
+        self.tls.map_or(self.certs.is_some(), |allowed| !allowed.is_off())
     }
 
     /// Whether the user has opted out of TLS.
     pub(crate) fn is_tls_off(&self) -> bool {
-        self.tls == Some(TlsFlag::Off)
+        self.tls.is_some_and(TlsFlag::is_off)
     }
 
     /// The settings that select the certificate.
@@ -161,12 +159,11 @@ impl RemoteArgs {
     }
 
     fn install_suggested_flags(&self, cluster: &Cluster) {
-        let tls = self.tls.and_then(|allowed| allowed.to_possible_value());
         let flags = SuggestedFlags {
             file: self.file(),
             cluster_id: self.cluster_id,
             certs: self.certs.as_deref(),
-            tls: tls.as_ref().map(|value| value.get_name()),
+            tls: self.tls.map(TlsFlag::name),
         };
         flags.install(cluster);
     }
@@ -205,7 +202,7 @@ impl RemoteArgs {
             }
             words.push(flag("--certs=", &folder.with_file_name(name(other))));
         }
-        words.extend(self.tls.map(|allowed| format!("--tls={allowed:?}").to_lowercase().into()));
+        words.extend(self.tls.map(|allowed| format!("--tls={}", allowed.name()).into()));
         Ok(words)
     }
 }
