@@ -10,6 +10,9 @@ use crate::storage::disk::mounts;
 
 const VARIABLE: &str = "INDELIBLE_VOLUME";
 
+/// The directory in which Kubernetes keeps the `emptyDir` volumes, which vanish with their pod.
+const EMPTY_DIRS: &str = "kubernetes.io~empty-dir";
+
 pub(crate) fn is_in_container() -> bool {
     std::env::var_os(VARIABLE).is_some()
 }
@@ -48,23 +51,27 @@ pub(crate) fn warning(path: &Path) -> Option<String> {
     ))
 }
 
-/// Whether a path is on another mount than the root, and not in memory.
+/// Whether a path is on another mount than the root, and neither in memory nor in an `emptyDir`.
 fn is_lasting(path: &Path, table: &str) -> bool {
-    let mount = mounts::holding(path, table);
-    mount.is_some_and(|mount| mount.point != "/" && !matches!(mount.kind, "tmpfs" | "ramfs"))
+    let Some(mount) = mounts::holding(path, table) else { return false };
+    let is_in_memory = matches!(mount.kind, "tmpfs" | "ramfs");
+    let is_empty_dir = mount.root.split('/').any(|name| name == EMPTY_DIRS);
+    mount.point != "/" && !is_in_memory && !is_empty_dir
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Fails if paths are compared as text, or if a mount in memory counts as lasting.
+    /// Fails if paths are compared as text, or if a tmpfs or an `emptyDir` counts as lasting.
     #[test]
     fn only_disk_backed_mounts_count_as_persistent() {
         let mounts = "1 0 0:1 / / rw - overlay overlay rw\n\
                       2 1 8:1 /v /var/lib/indelible rw shared:1 - ext4 /dev/sda1 rw\n\
                       3 2 0:2 / /var/lib/indelible/tmp rw - tmpfs tmpfs rw\n\
-                      4 1 0:3 / /my\\040files rw - virtiofs host rw\n";
+                      4 1 0:3 / /my\\040files rw - virtiofs host rw\n\
+                      5 1 8:1 /pods/1/volumes/kubernetes.io~empty-dir/tmp /tmp rw - xfs a rw\n\
+                      6 1 8:1 /pods/1/volumes/kubernetes.io~csi/b/mount /backups rw - xfs a rw\n";
         let cases = [
             ("/home/indelible", false),
             ("/var/lib/indelible", true),
@@ -72,6 +79,8 @@ mod tests {
             ("/var/lib/indelible2", false),
             ("/var/lib/indelible/tmp/team", false),
             ("/my files/backups", true),
+            ("/tmp/room.backup", false),
+            ("/backups/room.backup", true),
         ];
         for (path, expected) in cases {
             assert_eq!(is_lasting(Path::new(path), mounts), expected, "{path}");

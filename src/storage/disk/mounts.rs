@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 /// A line of `/proc/self/mountinfo`.
 #[derive(Debug)]
 pub(crate) struct Mount<'t> {
+    /// The directory of the file system that is mounted.
+    pub(crate) root: &'t str,
     pub(crate) point: String,
     /// The type of the file system.
     pub(crate) kind: &'t str,
@@ -34,7 +36,8 @@ fn parse(line: &str) -> Option<Mount<'_>> {
     let is_read_only = |options: &str| options.split(',').any(|option| option == "ro");
     let (mut mount, mut file_system) = (line.split(' '), line.split_once(" - ")?.1.split(' '));
     Some(Mount {
-        point: mount.nth(4)?.replace("\\040", " ").replace("\\134", "\\"),
+        root: mount.nth(3)?,
+        point: mount.next()?.replace("\\040", " ").replace("\\134", "\\"),
         is_read_only: is_read_only(mount.next()?),
         kind: file_system.next()?,
         is_file_system_read_only: is_read_only(file_system.nth(1)?),

@@ -20,6 +20,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test_if("storage::volumes::nothing_is_created_outside_a_volume", &[Need::Root], refused),
         test_if("storage::volumes::only_a_mounted_volume_is_advised", &[Need::Root], advice),
         test_if("storage::volumes::volumes_and_existing_stores_work", &[Need::Root], allowed),
+        test_if("storage::volumes::an_empty_dir_takes_no_backup", &[Need::Root], empty_dir),
     ]
 }
 
@@ -110,4 +111,26 @@ async fn allowed() -> Result<(), Failed> {
     let mut master = indelible("master --data");
     master.arg(memory.path().join("master")).env(VARIABLE, VOLUME);
     master.run_with(script)?.prints(0, "0 0: hello").map(drop)
+}
+
+/// Fails if a backup is written to a pod's `emptyDir`, or if `--erase-hidden` cannot use that
+/// directory for its temporary copy.
+async fn empty_dir() -> Result<(), Failed> {
+    let cluster = TestCluster::running(1, &[]).await?;
+    cluster.send("hello\n")?;
+    let source = cluster.path("volumes/kubernetes.io~empty-dir/tmp");
+    let mounted = cluster.path("tmp");
+    fs::create_dir_all(&source)?;
+    fs::create_dir(&mounted)?;
+    let backup = |flags: &str| {
+        let mut backup = cluster.command(&format!("backup {flags}"));
+        backup.env(VARIABLE, VOLUME).env("TMPDIR", &mounted).run()
+    };
+    command("mount", "--bind").args([&source, &mounted]).run()?.success()?;
+    let (file, stream) = (backup("--to tmp/room.backup"), backup("--erase-hidden --to -"));
+    command("umount", "--lazy").arg(&mounted).run()?.success()?;
+    file?.fails(CONFIG, OUTSIDE)?.fails(CONFIG, "pass --to -")?;
+    stream?.success()?;
+    assert!(entries(&source)?.is_empty());
+    Ok(())
 }
