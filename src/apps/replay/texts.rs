@@ -14,32 +14,53 @@ use crate::wire::service_tag;
 /// The number of bytes that the page shows of a name or a text.
 const BYTES_MAX: usize = 48;
 
+const OPEN_POLL: &str = "open a poll";
+
 /// Returns the function that describes the commands of a service for a replay.
 ///
-/// A replay is made to be shared. It omits the values of keys and registers, because a later
-/// command may replace or delete them.
+/// A replay is made to be shared, and cannot be recalled. It therefore omits all content that the
+/// cluster can delete later, except chat messages.
 pub(crate) fn for_replay(spec: &ServiceSpec) -> TextOf {
-    if spec.name != ALL {
-        return of(spec);
+    match spec.service {
+        _ if spec.name == ALL => {
+            |command| redacted_all(command).map(Description::from).or_else(|| of_all(command))
+        }
+        Service::Poll => {
+            |command| redacted_poll(command).or_else(|| of_poll(command)).map(Description::from)
+        }
+        Service::Chat | Service::Lock => of(spec),
     }
-    |command| written_name(command).map(Description::from).or_else(|| of_all(command))
 }
 
-/// Names the key or the register whose value a command sets, if it sets one.
-fn written_name(command: &[u8]) -> Option<String> {
-    use topics::{Action, Command};
+/// Describes a command without its content, if it has content that a replay omits.
+fn redacted_all(command: &[u8]) -> Option<String> {
     let command = service_tag::split_deadline(command).1;
-    if command.first() != Some(&service_tag::TOPIC) {
-        return None;
+    match command.split_first()? {
+        (&(service_tag::CHAT | service_tag::LOCK), _) => None,
+        (&service_tag::POLL, body) => redacted_poll(body),
+        (&service_tag::TOPIC, _) => redacted_topic(topics::Command::decode(command)?),
+        _ => match all::Command::decode(command)? {
+            all::Command::Open { .. } => Some(OPEN_POLL.to_owned()),
+            all::Command::Moderate { measure: Measure::Pin(notice), .. } if !notice.is_empty() => {
+                Some("pin a notice".to_owned())
+            }
+            _ => None,
+        },
     }
-    let (Command::Write(write) | Command::Key(write)) = Command::decode(command)? else {
-        return None;
-    };
-    let name = short(write.topic.as_bytes());
-    match write.action {
+}
+
+fn redacted_poll(command: &[u8]) -> Option<String> {
+    matches!(poll::Ask::decode(command)?, poll::Ask::Open { .. }).then(|| OPEN_POLL.to_owned())
+}
+
+fn redacted_topic(command: topics::Command) -> Option<String> {
+    use topics::Action;
+    let (name, action) = name_and_action(command);
+    match action {
+        Action::Append(_) => Some(format!("append to topic {name}")),
         Action::Keep(_) => Some(format!("set register {name}")),
         Action::Put(_) | Action::PutSameType(_) => Some(format!("put key {name}")),
-        Action::Append(_) | Action::Delete | Action::DeleteKey => None,
+        Action::Delete | Action::DeleteKey => None,
     }
 }
 
@@ -160,14 +181,20 @@ fn of_measure(measure: Measure) -> String {
     }
 }
 
-fn of_topic(command: topics::Command) -> String {
+/// Returns the shortened name of a command's topic or key, and what the command does to it.
+fn name_and_action(command: topics::Command) -> (String, topics::Action) {
     use topics::{Action, Command};
     let (topic, action) = match command {
         Command::Append(append) => (append.topic, Action::Append(append.data)),
         Command::Delete { topic } => (topic, Action::Delete),
         Command::Write(write) | Command::Key(write) => (write.topic, write.action),
     };
-    let topic = short(topic.as_bytes());
+    (short(topic.as_bytes()), action)
+}
+
+fn of_topic(command: topics::Command) -> String {
+    use topics::Action;
+    let (topic, action) = name_and_action(command);
     match action {
         Action::Append(data) | Action::Keep(data) => {
             format!("topic {topic}: {}", short(&data.bytes))
@@ -225,9 +252,9 @@ mod tests {
         }
     }
 
-    /// Fails if a replay shows the value of a key or a register, or omits that of an event.
+    /// Fails if a replay shows the value of a key, a register or an event.
     #[test]
-    fn a_replay_omits_the_values_of_keys_and_registers() {
+    fn a_replay_omits_values_and_events() {
         use topics::{Action, Command, Data, Write};
         let data = || Data { is_json: false, bytes: "secret".into() };
         let spec = table::named(ALL).expect("a service");
@@ -235,7 +262,7 @@ mod tests {
             (Action::Put(data()), "put key db"),
             (Action::PutSameType(data()), "put key db"),
             (Action::Keep(data()), "set register db"),
-            (Action::Append(data()), "topic db: secret"),
+            (Action::Append(data()), "append to topic db"),
         ];
         for (action, expected) in cases {
             let write = Write {
@@ -252,6 +279,32 @@ mod tests {
                 // `inspect` shows the log as it is.
                 assert!(text(of(spec)).ends_with("secret"));
             }
+        }
+    }
+
+    /// Fails if a replay shows a poll's question or a pinned notice, or omits a chat message.
+    #[test]
+    fn a_replay_omits_questions_and_notices_but_not_messages() {
+        let by = all::Actor::new("ann", all::Proof::None);
+        let pin = |notice: &str| {
+            all::Command::Moderate { by: by.clone(), measure: Measure::Pin(notice.into()) }.encode()
+        };
+        let open = poll::Ask::Open { question: "secret".into(), for_ms: None }.encode();
+        let poll =
+            all::messages::NewPoll { question: "secret".into(), choices: Vec::new(), for_ms: None };
+        let said = Message { sender: "ann".into(), text: "hello".into() }.encode();
+        let cases = [
+            (ALL, pin("secret"), "pin a notice"),
+            (ALL, pin(""), "remove the pinned notice"),
+            (ALL, all::Command::Open { by: by.clone(), key: None, poll }.encode(), OPEN_POLL),
+            (ALL, service_tag::tagged(service_tag::POLL, &open), OPEN_POLL),
+            ("poll", open, OPEN_POLL),
+            (ALL, service_tag::tagged(service_tag::CHAT, &said), "ann: hello"),
+            ("chat", said, "ann: hello"),
+        ];
+        for (service, command, expected) in cases {
+            let text_of = for_replay(table::named(service).expect(service));
+            assert_eq!(text_of(&command).expect("a text").text, expected);
         }
     }
 }

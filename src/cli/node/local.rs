@@ -103,9 +103,9 @@ pub(crate) struct LocalArgs {
     #[arg(value_parser = address::monitoring)]
     http: Option<String>,
     /// On exit, write a web page that explains this run: the leader changes, how the value of each
-    /// slot was chosen, and the last protocol steps. The page includes the beginning of each
-    /// message and event, and the names of keys, but not their values. Recording slows the nodes
-    /// down, and uses disk space in DIR until the run ends
+    /// slot was chosen, and the last protocol steps. The page includes the beginning of each chat
+    /// message, and the names of keys, but not their values. Recording slows the nodes down, and
+    /// uses disk space in DIR until the run ends
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
     #[command(flatten)]
