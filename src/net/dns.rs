@@ -17,6 +17,8 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::threads;
+
 /// The time after which the last known answer is used instead of a pending lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -138,7 +140,11 @@ pub(crate) fn is_slow(address: &str) -> bool {
 }
 
 async fn resolve_with(name: &str, system: impl Fn(&str) -> Answer + Send + 'static) -> Answer {
-    let (mut answer, last) = start_lookup(name, system)?;
+    let (mut answer, last) = match start_lookup(name, system) {
+        Ok(started) => started,
+        // At the process limit, members must still be able to reconnect.
+        Err(error) => return names().get(name).and_then(|it| it.last.clone()).ok_or(error),
+    };
     let answered = answer.wait_for(Option::is_some);
     let answer = match &last {
         Some(_) => timeout(LOOKUP_TIMEOUT, answered).await.ok().and_then(Result::ok),
@@ -167,9 +173,8 @@ fn start_lookup(
         return Ok((current.clone(), lookups.last.clone()));
     }
     let (sender, receiver) = watch::channel(None);
-    let thread = std::thread::Builder::new().name("lookup".to_owned());
     let of_thread = name.to_owned();
-    thread.spawn(move || {
+    threads::spawn("lookup", move || {
         let start = Instant::now();
         let found = match system(&of_thread) {
             Ok(found) if found.is_empty() => Err((

@@ -12,6 +12,7 @@ use crate::node::free_space::{FreeSpace, Gauge, MIN_FREE_BYTES_LEAST};
 use crate::storage::archive::DiskArchive;
 use crate::storage::disk::ballast::Ballast;
 use crate::storage::disk::space::Space;
+use crate::threads;
 
 const LOG_TARGET: &str = "indelible::server::disk_space";
 
@@ -38,7 +39,7 @@ struct SpaceWatch {
 /// Starts the thread for the store in this folder.
 pub(super) fn start(store: PathBuf, min_free: Option<u64>, jobs: JobQueue) -> io::Result<Running> {
     let (stop, stopped) = channel();
-    std::thread::Builder::new().name("space".to_owned()).spawn(move || {
+    threads::spawn("space", move || {
         let ballast = Ballast::of_store(&store);
         let mut watch = SpaceWatch {
             store,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::event_loop::jobs::{Job, JobQueue};
 use super::panicked;
+use crate::threads;
 
 /// The time for which a drop waits for the thread. A disk that hangs must not block the caller's
 /// runtime for ever.
@@ -28,7 +29,7 @@ impl NodeThread {
         jobs: JobQueue,
         run: impl FnOnce() -> io::Result<()> + Send + 'static,
     ) -> io::Result<NodeThread> {
-        let thread = thread::Builder::new().name("node".to_owned()).spawn(run)?;
+        let thread = threads::spawn("node", run)?;
         Ok(NodeThread { jobs, thread: Some(thread) })
     }
 

@@ -10,6 +10,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use crate::rsm::repair::{Repair, Repairer};
+use crate::threads;
 
 /// The delay of the first pass, which leaves the disk to a node that catches up.
 const FIRST_DELAY: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ pub(super) struct Running {
 
 pub(super) fn start(Repairer(files): Repairer) -> io::Result<Running> {
     let (stop, stopped) = channel();
-    std::thread::Builder::new().name("scrub".to_owned()).spawn(move || {
+    threads::spawn("scrub", move || {
         run(&*files, |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout));
     })?;
     Ok(Running { _stop: stop })

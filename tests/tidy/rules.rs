@@ -40,10 +40,11 @@ pub(crate) const RULES: [Rule; 11] = [
 
 /// The layer of each top module, and of the modules within those that have layers of their own. A
 /// module may import its siblings only if they have a lower number.
-const LAYERS: [(&str, u8); 35] = [
+const LAYERS: [(&str, u8); 36] = [
     ("paxos", 0),
     ("stand_in", 0),
     ("text", 0),
+    ("threads", 0),
     ("cluster", 1),
     ("rsm", 1),
     ("wire", 1),

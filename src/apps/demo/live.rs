@@ -13,7 +13,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
@@ -33,6 +33,7 @@ use crate::node::trace::Sent;
 use crate::paxos::{NodeId, Slot};
 use crate::storage::wal::Store;
 use crate::text::shell;
+use crate::threads;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
 use crate::tools::local::journal::now_us;
@@ -160,7 +161,7 @@ fn serve(
     listener.set_nonblocking(true)?;
     let address = listener.local_addr()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    thread::Builder::new().name("site".to_owned()).spawn(move || {
+    threads::spawn("site", move || {
         let served = runtime.wait_for(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             let routes = live::routes(Arc::clone(&feed));

@@ -27,6 +27,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::text::invocation::PROGRAM;
 use crate::text::{self, terminal::harmless};
+use crate::threads;
 use crate::tools::local::process;
 
 /// The variable that gives the master its `--replay`, whatever the file COMMAND says.
@@ -491,10 +492,10 @@ fn run_case(
     let stdin = shell.stdin.take();
     let input = case.input.clone();
     // The thread is not joined, because a process that outlives the shell may keep the pipe full.
-    thread::spawn(move || {
+    threads::spawn("input", move || {
         // A write error is ignored: the program may exit before it has read all input.
         stdin.map(|mut stdin| stdin.write_all(&input))
-    });
+    })?;
     let mut output = Capture::new(&mut shell, 2 * case.expected.len() + OUTPUT_MARGIN_BYTES);
     let end = output.read_stdout(began + limit)?;
     let took = began.elapsed();

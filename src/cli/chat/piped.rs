@@ -11,10 +11,8 @@
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
-use std::thread;
 
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, oneshot};
 
 use super::awaited::Awaited;
 use super::history;
@@ -25,6 +23,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::client::{Client, ErrorKind};
 use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};
+use crate::threads;
 use crate::wire::frame::BODY_BYTES_MAX;
 
 /// Number of lines to read ahead, so that the threads need not wake each other for each line.
@@ -41,7 +40,8 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let lines = read_lines().map_err(|error| Failure::system(&error))?;
     let awaited = Awaited::new(client.clone(), cluster, args, start.from);
-    let (out, pages) = (StdoutWriter::open(), start.pages);
+    let out = StdoutWriter::open().map_err(|error| Failure::system(&error))?;
+    let pages = start.pages;
     let mut pipe = Pipe { args, cluster, client, pages, lines, out, awaited, refused: 0 };
     let outcome = pipe.run().await;
     // Print what is decided, even after a failure.
@@ -204,26 +204,26 @@ fn read_lines() -> io::Result<mpsc::Receiver<Result<Vec<u8>, ReadError>>> {
             }
         }
     };
-    thread::Builder::new().name("input".to_owned()).spawn(read)?;
+    threads::spawn("input", read)?;
     Ok(lines)
 }
 
 /// Standard output, with a thread that writes it.
 struct StdoutWriter {
     texts: Option<mpsc::Sender<String>>,
-    printing: Option<JoinHandle<Result<(), Failure>>>,
+    printing: Option<oneshot::Receiver<Result<(), Failure>>>,
 }
 
 impl StdoutWriter {
-    fn open() -> StdoutWriter {
+    fn open() -> io::Result<StdoutWriter> {
         let (texts, mut waiting) = mpsc::channel::<String>(PAGES_MAX);
-        let printing = tokio::task::spawn_blocking(move || {
+        let printing = threads::spawn_awaited("output", move || {
             while let Some(text) = waiting.blocking_recv() {
                 super::write_out(text.as_bytes())?;
             }
             Ok(())
-        });
-        StdoutWriter { texts: Some(texts), printing: Some(printing) }
+        })?;
+        Ok(StdoutWriter { texts: Some(texts), printing: Some(printing) })
     }
 
     /// Queues a text for printing, and waits while the queue is full.

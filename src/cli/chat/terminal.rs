@@ -13,7 +13,6 @@
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use clap::builder::styling::Style;
@@ -22,8 +21,9 @@ use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor, ExternalPrinter};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+use crate::threads;
 
 /// An action of the user.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) enum Typed {
 pub(super) struct Terminal {
     typed: mpsc::UnboundedReceiver<Typed>,
     texts: mpsc::Sender<String>,
-    printing: JoinHandle<()>,
+    printing: oneshot::Receiver<()>,
     /// Asks the reader thread to exit when it wakes up. `ended` reports the exit.
     over: Arc<AtomicBool>,
     ended: oneshot::Receiver<()>,
@@ -73,15 +73,15 @@ impl Terminal {
         let (on_end, ended) = oneshot::channel();
         let over = Arc::new(AtomicBool::new(false));
         let is_over = Arc::clone(&over);
+        let printing = threads::spawn_awaited("output", move || print_all(waiting, printer))?;
         // Not a tokio thread: the runtime could not shut down until the user typed another line.
-        thread::Builder::new().name("typing".to_owned()).spawn(move || {
+        threads::spawn("typing", move || {
             // A terminal without line editing gets no prompt.
             let prompt = if is_edited { prompt } else { String::new() };
             read_all(editor, &prompt, &is_over, &on_typed);
             // A send error means that `close` is not waiting, and is ignored.
             let _ = on_end.send(());
         })?;
-        let printing = tokio::task::spawn_blocking(move || print_all(waiting, printer));
         let is_plain = std::env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty());
         let style = if is_edited && !is_plain { Style::new().dimmed() } else { Style::new() };
         Ok(Terminal { typed, texts, printing, over, ended, is_edited, style })

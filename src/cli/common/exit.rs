@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
+use rustix::io::Errno;
+
 use super::{logging, name_mismatch};
 use crate::client::local_status_hint;
 use crate::cluster;
@@ -19,6 +21,7 @@ use crate::storage::wal;
 use crate::text::advised::Advised;
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::text::terminal::harmless;
+use crate::threads;
 use crate::tools::local;
 
 /// The table of exit statuses in `--help`.
@@ -30,7 +33,8 @@ Exit statuses:
   65  the audit found a violated invariant
   66  a store or a file is missing
   69  no quorum, no server is reachable, or the port is in use
-  70  a node's state has diverged from the other nodes, or an internal error occurred
+  70  a node's state has diverged from the other nodes, a limit on threads, open files or memory
+      was reached, or an internal error occurred
   73  the store already exists
   74  the disk failed or is full, or a store is corrupted
   75  a store, a file, a name or a lock is in use, or a deadlock was detected
@@ -57,7 +61,8 @@ pub enum Status {
     Missing = 66,
     /// No quorum or no server answers, or the port is in use.
     Unavailable = 69,
-    /// A node's state has diverged from the others, or the program has a bug.
+    /// A node's state has diverged from the others, the process has reached a limit of the system,
+    /// or the program has a bug.
     Internal = 70,
     /// A store exists already.
     Exists = 73,
@@ -71,6 +76,16 @@ pub enum Status {
     NotOwner = 77,
     /// A bad cluster file, or a store of another node or cluster.
     Config = 78,
+}
+
+impl Status {
+    /// Returns the status for an error in the use of a file. systemd does not restart a node after
+    /// a disk error, so a passing shortage of threads, descriptors or memory must not count as one.
+    fn of_file_error(error: &io::Error) -> Status {
+        let is_shortage =
+            matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
+        if is_shortage || threads::is_start_error(error) { Status::Internal } else { Status::Disk }
+    }
 }
 
 /// The exit status when standard output is closed, as a shell reports SIGPIPE. The status is not 0,
@@ -198,7 +213,7 @@ impl Failure {
     /// Returns the failure for a file that cannot be read or written.
     pub(crate) fn file(path: &Path, error: &io::Error) -> Failure {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let status = if is_missing { Status::Missing } else { Status::Disk };
+        let status = if is_missing { Status::Missing } else { Status::of_file_error(error) };
         Failure::new(status, access::line(path, error))
     }
 
@@ -206,7 +221,7 @@ impl Failure {
     pub(crate) fn archive(error: &ArchiveError) -> Failure {
         match error {
             ArchiveError::Io { path, source } => {
-                Failure::new(Status::Disk, verdict::line(path, source))
+                Failure::new(Status::of_file_error(source), verdict::line(path, source))
             }
             ArchiveError::Damaged { .. } => Failure::new(Status::Disk, error),
         }
@@ -286,7 +301,8 @@ impl From<wal::Error> for Failure {
             wal::Error::Damaged { path, what } => {
                 return Failure::advised(Status::Disk, wal::Error::describe_damage(path, what));
             }
-            wal::Error::Full { .. } | wal::Error::Io { .. } => Status::Disk,
+            wal::Error::Full { .. } => Status::Disk,
+            wal::Error::Io { error, .. } => Status::of_file_error(error),
         };
         Failure::new(status, error)
     }
@@ -377,10 +393,36 @@ impl From<server::LogFileError> for Failure {
             {
                 Status::Config
             }
-            server::LogFileError::Io { .. } => Status::Disk,
+            server::LogFileError::Io { error, .. } => Status::of_file_error(error),
             server::LogFileError::Busy(_) => Status::Busy,
             server::LogFileError::Differs { .. } => Status::Config,
         };
         Failure::new(status, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a shortage gets the status of a failed disk, or if a failed disk gets any other.
+    #[test]
+    fn only_a_disk_error_has_the_status_of_one() {
+        for (errno, status) in [
+            (Errno::MFILE, Status::Internal),
+            (Errno::NFILE, Status::Internal),
+            (Errno::NOMEM, Status::Internal),
+            (Errno::IO, Status::Disk),
+            (Errno::NOSPC, Status::Disk),
+        ] {
+            let path = || Path::new("/store").to_owned();
+            let failures = [
+                Failure::file(&path(), &errno.into()),
+                Failure::archive(&ArchiveError::Io { path: path(), source: errno.into() }),
+                wal::Error::Io { path: path(), error: errno.into() }.into(),
+                server::LogFileError::Io { path: path(), error: errno.into() }.into(),
+            ];
+            assert!(failures.iter().all(|failure| failure.is(status)), "{errno}: {failures:?}");
+        }
     }
 }

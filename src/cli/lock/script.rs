@@ -20,6 +20,7 @@ use crate::services::lock::client::{Error, LockClient};
 use crate::services::lock::{Ask, Mode, Said, names};
 use crate::text::terminal::harmless;
 use crate::text::{self, ReadError};
+use crate::threads;
 
 /// A parsed line of the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,8 +149,7 @@ fn read_stdin() -> Result<mpsc::Receiver<Parsed>, Failure> {
             }
         }
     };
-    let thread = std::thread::Builder::new().name("stdin".to_owned());
-    thread.spawn(read).map_err(|error| Failure::system(&error))?;
+    threads::spawn("stdin", read).map_err(|error| Failure::system(&error))?;
     Ok(lines)
 }
 

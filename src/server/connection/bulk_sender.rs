@@ -7,6 +7,7 @@ use std::sync::mpsc::{SendError, Sender, channel};
 use std::thread::JoinHandle;
 
 use super::reply_queue::ReplyQueue;
+use crate::threads;
 
 /// The minimum number of reply queues that are flushed on the bulk sender's thread.
 const BULK_QUEUES_MIN: usize = 80;
@@ -23,9 +24,9 @@ impl BulkSender {
     /// Starts the thread.
     pub(crate) fn start() -> std::io::Result<BulkSender> {
         let (queue, inbox) = channel::<Vec<ReplyQueue>>();
-        let thread = std::thread::Builder::new()
-            .name("answers".to_owned())
-            .spawn(move || inbox.iter().for_each(|mut answered| flush_all(&mut answered)))?;
+        let thread = threads::spawn("answers", move || {
+            inbox.iter().for_each(|mut answered| flush_all(&mut answered))
+        })?;
         Ok(BulkSender { queue: Some(queue), thread: Some(thread) })
     }
 

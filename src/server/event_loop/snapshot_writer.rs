@@ -5,7 +5,8 @@
 //! durable, and then notifies the event loop, which trims the log. Any error stops the node, like
 //! every failed write or sync.
 //!
-//! Each job of the spilled log gets a thread of its own, because it must not wait for a snapshot.
+//! The jobs of the spilled log have a second thread, because they must not wait for a snapshot.
+//! Both threads start with the node, which therefore keeps running at the process limit.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use super::jobs::{Job, JobQueue};
 use crate::node::{SnapshotJob, SpillJob};
 use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::{ArchiveError, SnapshotStore};
+use crate::threads;
 
 const LOG_TARGET: &str = "indelible::server::snapshot_writer";
 
@@ -31,10 +33,10 @@ const SYNC_AHEAD_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct SnapshotWriter {
     tasks: Sender<Task>,
     is_cancelled: Arc<AtomicBool>,
-    jobs: JobQueue,
-    /// A channel that closes when all threads have dropped their stores, and its sender for them.
+    /// The jobs of the spilled log. `None` stops their thread.
+    spills: Sender<Option<SpillJob>>,
+    /// A channel that closes when both threads have dropped their stores.
     ended: Receiver<Infallible>,
-    running: Option<Sender<Infallible>>,
 }
 
 #[derive(Debug)]
@@ -55,19 +57,10 @@ impl SnapshotWriter {
         self.submit(Task::Hash(checkpoint));
     }
 
-    /// Starts a job of the spilled log. The node has one at a time.
+    /// Queues a job of the spilled log. The node has one at a time.
     pub(crate) fn spill(&self, job: SpillJob) {
-        let fail = |jobs: &JobQueue, error| {
-            jobs.push_now(Job::Fail(Arc::new(error)));
-        };
-        let (jobs, running) = (self.jobs.clone(), self.running.clone());
-        let started = std::thread::Builder::new().name("spill".to_owned()).spawn(move || {
-            job.run().unwrap_or_else(|error| fail(&jobs, error));
-            drop(running);
-        });
-        if let Err(error) = started {
-            fail(&self.jobs, ArchiveError::of_snapshot(error));
-        }
+        // The thread ends early only after a panic, which has been reported.
+        let _ = self.spills.send(Some(job));
     }
 
     fn submit(&self, task: Task) {
@@ -80,7 +73,7 @@ impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
         self.submit(Task::Stop);
-        self.running = None;
+        let _ = self.spills.send(None);
         let _ = self.ended.recv_timeout(STOP_TIMEOUT);
     }
 }
@@ -92,20 +85,32 @@ pub(crate) fn start<K: SnapshotStore + Send + 'static>(
 ) -> std::io::Result<SnapshotWriter> {
     let ((tasks, inbox), (running, ended)) = (channel(), channel());
     let is_cancelled = Arc::new(AtomicBool::new(false));
-    let writer = SnapshotWriter {
-        tasks,
-        is_cancelled: Arc::clone(&is_cancelled),
-        jobs: jobs.clone(),
-        ended,
-        running: Some(running.clone()),
-    };
-    std::thread::Builder::new().name("keeper".to_owned()).spawn(move || {
+    let spills = start_spilling(jobs.clone(), running.clone())?;
+    let writer = SnapshotWriter { tasks, is_cancelled: Arc::clone(&is_cancelled), spills, ended };
+    threads::spawn("keeper", move || {
         if let Err(error) = run(store, &inbox, &jobs, || is_cancelled.load(Ordering::Relaxed)) {
             jobs.push_now(Job::Fail(Arc::new(error)));
         }
         drop(running);
     })?;
     Ok(writer)
+}
+
+/// Starts the thread of the spilled log, which holds `running` until it ends.
+fn start_spilling(
+    jobs: JobQueue,
+    running: Sender<Infallible>,
+) -> std::io::Result<Sender<Option<SpillJob>>> {
+    let (spills, inbox) = channel::<Option<SpillJob>>();
+    threads::spawn("spill", move || {
+        while let Ok(Some(job)) = inbox.recv() {
+            if let Err(error) = job.run() {
+                jobs.push_now(Job::Fail(Arc::new(error)));
+            }
+        }
+        drop(running);
+    })?;
+    Ok(spills)
 }
 
 fn run(

@@ -63,8 +63,7 @@ pub(crate) fn run(event_loop: EventLoop, jobs: JobQueue) -> std::io::Result<Outc
     let ended = event_loop.commit_sender.clone();
     let threads = Threads { state: Mutex::new(state), wake: Condvar::new(), ended, jobs };
     thread::scope(|scope| {
-        let second = thread::Builder::new().name("node".to_owned());
-        second.spawn_scoped(scope, || threads.work(None))?;
+        crate::threads::spawn_scoped(scope, "node", || threads.work(None))?;
         threads.work(Some(Box::new(event_loop)));
         std::io::Result::Ok(())
     })?;

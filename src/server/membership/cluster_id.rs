@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::Member;
@@ -16,6 +15,7 @@ use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 use crate::server::transport::outgoing::ask_for_introduction;
 use crate::storage::wal::cluster_id::StoredId;
+use crate::threads;
 use crate::wire::cluster_id::IdState;
 
 const LOG_TARGET: &str = "indelible::server::cluster_id";
@@ -67,11 +67,12 @@ impl Drop for IdFile {
 impl IdWriter {
     async fn write(&self, stored: StoredId) -> Result<(), String> {
         let IdWriter { folder, store } = self.clone();
-        let writing = spawn_blocking(move || {
+        let writing = threads::spawn_awaited("cluster-id", move || {
             let folder = folder.lock().unwrap_or_else(PoisonError::into_inner);
             let folder = folder.as_ref().ok_or("the node has stopped")?;
             stored.write(folder, store).map_err(|error| error.to_string())
         });
+        let writing = writing.map_err(|error| error.to_string())?;
         writing.await.map_err(|error| error.to_string())?
     }
 }

@@ -10,13 +10,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::metrics::MetricType;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Monitor;
 use super::exposition::{self, MetricsPage};
 use crate::net::tls::Tls;
 use crate::server::{Callers, Stats};
+use crate::threads;
 use crate::wire::client::Role;
 use crate::wire::retention::RetentionHold;
 
@@ -28,9 +28,10 @@ const STATVFS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn free_bytes(store: &Path, pending: &Arc<Mutex<()>>) -> Option<u64> {
     let asked = timeout(STATVFS_TIMEOUT, async {
         let (store, guard) = (store.to_owned(), Arc::clone(pending).lock_owned().await);
-        spawn_blocking(move || (rustix::fs::statvfs(&store), guard).0).await
+        let read = move || (rustix::fs::statvfs(&store), guard).0;
+        threads::spawn_awaited("statvfs", read).ok()?.await.ok()
     });
-    Some(asked.await.ok()?.ok()?.map_or(0, |space| space.f_bavail * space.f_frsize))
+    Some(asked.await.ok()??.map_or(0, |space| space.f_bavail * space.f_frsize))
 }
 
 /// Returns the current metrics of a node.

@@ -35,6 +35,7 @@ use crate::net::http::{self, Limits};
 use crate::net::tls::Tls;
 use crate::paxos::NodeId;
 use crate::server::{Meter, Stats};
+use crate::threads;
 
 const LOG_TARGET: &str = "indelible::monitoring";
 
@@ -88,8 +89,7 @@ impl Monitor {
             let _inside = runtime.enter();
             TcpListener::from_std(listener.into_std()?)?
         };
-        let thread = std::thread::Builder::new().name("http".to_owned());
-        thread.spawn(move || runtime.block_on(self.serve(listener))).map(drop)
+        threads::spawn("http", move || runtime.block_on(self.serve(listener))).map(drop)
     }
 
     async fn serve(self, listener: TcpListener) {

@@ -22,6 +22,7 @@ use super::log_file::{Error, LogFile};
 use crate::node::Unreadable;
 use crate::paxos::Slot;
 use crate::server::event_loop::jobs::{JobQueue, PageFilter};
+use crate::threads;
 
 const LOG_TARGET: &str = "indelible::server::log_writer";
 
@@ -52,8 +53,10 @@ impl LogWriter {
         let Some(log) = log else { return Ok(LogWriter { last, ended: None }) };
         let (end, ended) = oneshot::channel();
         let writer = Writer { log, jobs, applied, last: last.clone(), reopen, is_failing: false };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        std::thread::Builder::new().name("log-file".to_owned()).spawn(move || {
+        threads::spawn("log-file", move || {
+            // If the thread failed to start, dropping a runtime in the caller's task would panic.
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+            let runtime = runtime.expect("a runtime without IO needs no system resources");
             // A send error means that the server is already shutting down.
             let _ = end.send(runtime.block_on(writer.run()));
         })?;

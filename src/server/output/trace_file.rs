@@ -28,6 +28,7 @@ use super::log_file::{self, Error, Extent};
 use crate::node::trace::annotation::{Entry, TextOf};
 use crate::storage::disk::mode;
 use crate::text::holes;
+use crate::threads;
 pub(crate) use annotator::Annotator;
 use formatter::Formatter;
 
@@ -93,8 +94,7 @@ impl TraceFile {
             return Ok(TraceFile { shared, writer: None });
         }
         let of_writer = Arc::clone(&shared);
-        let thread = std::thread::Builder::new().name("trace".to_owned());
-        let writer = thread.spawn(move || of_writer.write_all()).map_err(failed)?;
+        let writer = threads::spawn("trace", move || of_writer.write_all()).map_err(failed)?;
         Ok(TraceFile { shared, writer: Some(writer) })
     }
 }

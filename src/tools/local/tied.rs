@@ -6,9 +6,10 @@
 //! runs, not while it is stopped. A parent killed with SIGKILL triggers both mechanisms.
 
 use std::io::{self, Read};
-use std::thread;
 
 use rustix::process::{self, Signal};
+
+use crate::threads;
 
 /// Asks the kernel to kill this process when its parent dies. If the process with the id `parent`
 /// is already dead, ends this process at once.
@@ -37,5 +38,5 @@ pub fn end_with_stdin() -> io::Result<()> {
         while io::stdin().read(&mut scrap).is_ok_and(|count| count > 0) {}
         std::process::exit(0);
     };
-    thread::Builder::new().name("tied".to_owned()).spawn(wait).map(drop)
+    threads::spawn("tied", wait).map(drop)
 }
