@@ -179,7 +179,7 @@ impl Device for OsDevice {
     fn start_worker(&self, sled: Arc<dyn Sled>) -> io::Result<Box<dyn Worker>> {
         let (steps, inbox) = mpsc::channel::<Step>();
         let (outbox, outcomes) = mpsc::channel();
-        let handle = std::thread::Builder::new().name("log".to_owned()).spawn(move || {
+        let handle = crate::threads::spawn("log", move || {
             for step in inbox {
                 if outbox.send(checkpointer::run(sled.as_ref(), &step)).is_err() {
                     break;

@@ -119,7 +119,7 @@ impl SledLog {
         let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
         sled_repair::set_aside_unusable(folder)?;
         // sled hangs if it cannot start a thread, so that error must show here.
-        std::thread::Builder::new().spawn(|| ()).map_err(io)?;
+        crate::threads::check_limit().map_err(io)?;
         // sled writes while it opens, so the hook must know the file by then.
         let registration = hook::register(&path, file).map_err(io)?;
         let conf = folder.join("conf");
