@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use rustix::fs::Advice;
+use rustix::io::Errno;
 use tempfile::NamedTempFile;
 
 /// Syncs a file's data and metadata.
@@ -31,7 +32,17 @@ pub fn data(file: &File) -> io::Result<()> {
 ///
 /// If the disk fails. The sync must not be retried.
 pub fn folder(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    File::open(path)?.sync_all().map_err(|error| match Errno::from_io_error(&error) {
+        // Ignoring this error would let a power failure remove files that a node relies on.
+        Some(Errno::INVAL | Errno::OPNOTSUPP) => io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!(
+                "this file system cannot fsync a directory: {error}. Directories that a virtual \
+                 machine shares with its host often have this limitation; use a local disk"
+            ),
+        ),
+        _ => error,
+    })
 }
 
 /// Syncs a file and drops it from the page cache, which may hold wrong data after a failed sync.
