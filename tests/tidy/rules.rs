@@ -240,7 +240,9 @@ fn owners(file: &File) -> Vec<Violation> {
 
 fn unsafe_code(file: &File) -> Vec<Violation> {
     let mut found = Vec::new();
-    if file.name == "cli/allocator.rs" || file.name == "tools/local/power/seccomp.rs" {
+    if ["cli/allocator.rs", "tools/local/power/seccomp.rs", "tools/signals.rs"]
+        .contains(&&*file.name)
+    {
         return found;
     }
     if file.name != "storage/disk/hook.rs" && file.name != "storage/disk/lease.rs" {

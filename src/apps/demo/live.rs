@@ -22,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::trace_reader::TraceReader;
 use super::{Error, Options, harness};
-use crate::apps::master::termination_signal;
 use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::web::button_key::ButtonKey;
 use crate::apps::web::guard::Guard;
@@ -39,6 +38,7 @@ use crate::tools::load::storm::Storm;
 use crate::tools::local::journal::now_us;
 use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::{self, LocalCluster};
+use crate::tools::signals::stop_signal;
 use crate::wire::client::Order;
 use links::Links;
 
@@ -108,7 +108,7 @@ pub async fn play(
 ) -> Result<(), Error> {
     let listener = TcpListener::bind(listen).map_err(|error| Error::Listen(listen, error))?;
     let address = listener.local_addr()?;
-    let mut interrupted = std::pin::pin!(termination_signal()?);
+    let mut interrupted = std::pin::pin!(stop_signal()?);
     let (feed, ending) = (Arc::new(Feed::default()), CancellationToken::new());
     let (sender, mut presses) = mpsc::unbounded_channel();
     let key = (!address.ip().to_canonical().is_loopback()).then(ButtonKey::random);

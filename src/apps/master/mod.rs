@@ -27,13 +27,14 @@ use tokio::time::timeout;
 
 pub(crate) use recorder::counted;
 pub(crate) use room::Error;
-pub(crate) use streams::{Script, stdout_closed, termination_signal};
+pub(crate) use streams::{Script, stdout_closed};
 
 use crate::storage::wal::CommitMode;
 use crate::text::{Cause, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 use crate::tools::local::journal::Journal;
 use crate::tools::local::power::Disks;
+use crate::tools::signals::stop_signal;
 use parse::{Command, Experiment};
 use recorder::Recorder;
 use room::{Awaited, Outcome, Room};
@@ -79,7 +80,7 @@ pub(crate) async fn run(
     journal: Option<&mut Journal>,
 ) -> Result<(), Error> {
     let mut lines = streams::lines(script.input).map_err(Error::System)?;
-    let asked = termination_signal().map_err(Error::System)?;
+    let asked = stop_signal().map_err(Error::System)?;
     let mut master = Master {
         options,
         script_name: script.name,

@@ -1,18 +1,17 @@
-//! The master's standard streams and signals: reads commands, prints, and detects closed output.
+//! The master's standard streams: reads commands, prints, and detects closed output.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::text::terminal::harmless;
 use crate::text::{ReadError, Reader, Unreadable};
+use crate::threads;
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 
 /// The maximum number of lines read ahead of the current command.
@@ -69,7 +68,7 @@ pub(super) fn lines(input: Box<dyn Read + Send>) -> io::Result<mpsc::Receiver<In
             }
         }
     };
-    thread::Builder::new().name("stdin".to_owned()).spawn(read)?;
+    threads::spawn("stdin", read)?;
     Ok(received)
 }
 
@@ -95,24 +94,6 @@ pub(crate) async fn stdout_closed() {
     while !is_closed(io::stdout()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns a future that resolves when a signal asks this process to end.
-///
-/// # Errors
-///
-/// If no signal handler can be installed.
-pub(crate) fn termination_signal() -> io::Result<impl Future<Output = ()>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hang_up = signal(SignalKind::hangup())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => (),
-            _ = terminate.recv() => (),
-            _ = hang_up.recv() => (),
-        }
-    })
 }
 
 /// Returns whether the other end of a pipe or socket is closed. Always false for a file.

@@ -8,12 +8,13 @@ use clap::Subcommand;
 
 use super::program;
 use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, power, views};
-use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::exit::{Failure, Status, die_if_stopped};
 use crate::cli::common::volume;
 use crate::cli::node::local::commit::CommitArgs;
 use crate::storage::wal::CommitMode;
 use crate::tools::blocking::Blocking;
 use crate::tools::local::power::{Disks, SetupError};
+use crate::tools::signals;
 
 /// Run a demo in which nodes on this machine fail and recover.
 #[derive(clap::Args)]
@@ -203,7 +204,7 @@ pub(crate) fn run(DemoCommand { play, commit }: DemoCommand) -> Result<(), Failu
             wait_for(kill::play(&kill::Options { common, seed, kills }, out))?
         }
         Play::Live(LiveArgs { place, listen }) => {
-            wait_for(live::play(&options(place, CommitMode::Tail)?, listen, out))?
+            block_on(live::play(&options(place, CommitMode::Tail)?, listen, out))?
         }
         Play::Lock(args) => wait_for(locks::play(&options(args.place, CommitMode::Tail)?, out))?,
         Play::LostDisk(args) => {
@@ -240,8 +241,23 @@ pub(super) fn setup_failure(error: &SetupError) -> Failure {
     Failure::new(if error.is_unsupported() { Status::Unavailable } else { Status::Internal }, error)
 }
 
-/// Runs a demo on this thread, where it may spawn local tasks.
+/// Runs a demo to its end. A signal drops the demo, which stops its nodes and removes their files.
 fn wait_for<T>(demo: impl Future<Output = T>) -> Result<T, Failure> {
+    let played = block_on(async {
+        let stop = signals::stop_signal()?;
+        tokio::select! {
+            biased;
+            () = stop => Err(io::Error::from(io::ErrorKind::Interrupted)),
+            played = demo => Ok(played),
+        }
+    })?;
+    // Ctrl-C also stops the nodes, which must not count as a failure of the demo.
+    die_if_stopped()?;
+    played.map_err(|error| Failure::system(&error))
+}
+
+/// Runs a demo on this thread, where it may spawn local tasks.
+fn block_on<T>(demo: impl Future<Output = T>) -> Result<T, Failure> {
     let runtime = crate::cli::runtime()?;
     let tasks = tokio::task::LocalSet::new();
     Ok(runtime.wait_for(tasks.run_until(demo)))

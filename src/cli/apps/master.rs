@@ -2,8 +2,6 @@
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -12,14 +10,14 @@ use super::demo::{PlaceArgs, setup_failure};
 use super::program;
 use super::replay::RunPage;
 use crate::apps::master::{self, Script};
-use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::exit::{Failure, Status, die_of};
 use crate::cli::common::{logging, volume};
-use crate::cli::lock::signals::{ENDING, die_of};
 use crate::cli::node::local::commit::CommitArgs;
 use crate::storage::wal::CommitMode;
 use crate::text::shell;
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::Journal;
+use crate::tools::signals;
 
 /// Run a test cluster on this machine, controlled by commands from a file or standard input.
 ///
@@ -93,16 +91,6 @@ fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
     Script::open(path).map_err(|error| Failure::file(path, &error))
 }
 
-/// Returns a cell that holds the last termination signal, or 0. Unlike the master's own handlers,
-/// it also records a signal that arrives during the cleanup.
-fn record_signals() -> io::Result<Arc<AtomicUsize>> {
-    let last = Arc::default();
-    for signal in ENDING.map(|signal| signal.as_raw()) {
-        signal_hook::flag::register_usize(signal, Arc::clone(&last), signal as usize)?;
-    }
-    Ok(last)
-}
-
 /// Runs the master, which needs the main thread. `log` is the log filter of its child processes.
 pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
     let MasterCommand { script, place: PlaceArgs { data, keep }, commit, replay } = command;
@@ -119,16 +107,15 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
     let mut journal = Journal::default();
     let running = master::run(&options, script, is_verbose, page.is_some().then_some(&mut journal));
     let runtime = crate::cli::runtime()?;
-    let last_signal = record_signals().map_err(|error| Failure::system(&error))?;
     let done = runtime.wait_for(running);
     drop(runtime);
     let written = page.map_or(Ok(()), |page| page.write("Replay of a master script", journal));
-    if let signal @ 1.. = last_signal.load(Ordering::SeqCst) {
+    if let Some(signal) = signals::received() {
         if let Err(failure) = written {
             let _ = failure.report();
         }
         // A shell stops its loop or script only if the child has died of the signal.
-        return Err(die_of(signal as i32));
+        return Err(die_of(signal.as_raw()));
     }
     done.map_err(|error| match error {
         master::Error::Rig(error) => Failure::from(error),

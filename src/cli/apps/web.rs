@@ -7,7 +7,6 @@ mod secrets;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::OptionFuture;
-use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ApiArgs, EntryRule};
@@ -18,8 +17,6 @@ use crate::cli::common::certificate::{Holder, Selection, TlsFlag, TlsParser};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::suggested_flags::SuggestedFlags;
 use crate::cli::common::{address, environment, given_id};
-use crate::cli::lock::signals::ended_by;
-use crate::cli::node::signals::on_hangup;
 use crate::client;
 use crate::cluster::{Cluster, Service};
 use crate::net::limits::raise_file_limit;
@@ -27,6 +24,7 @@ use crate::net::tls::{self, Mode, Tls};
 use crate::server::monitoring::systemd;
 use crate::services::table::{self, ServiceSpec};
 use crate::tools::blocking::Blocking;
+use crate::tools::signals::{on_hangup, server_stop_signal};
 use crate::wire::cluster_id::ClusterId;
 pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 
@@ -114,7 +112,7 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
         args.page.check_service(clusters.chat.runs_all())?;
     }
     crate::cli::runtime()?.wait_for(async {
-        let interrupted = ended_by(&[Signal::INT, Signal::TERM])?;
+        let interrupted = server_stop_signal().map_err(|error| Failure::system(&error))?;
         let certificates: Vec<Tls> =
             clusters.iter().filter_map(|it| tls::installed(&it.identity())).collect();
         // The handler also keeps SIGHUP from ending a gateway that has nothing to reload.

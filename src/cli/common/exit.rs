@@ -22,7 +22,7 @@ use crate::text::advised::Advised;
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::text::terminal::harmless;
 use crate::threads;
-use crate::tools::local;
+use crate::tools::{local, signals};
 
 /// The table of exit statuses in `--help`.
 pub(crate) const TABLE: &str = "\
@@ -248,6 +248,27 @@ impl fmt::Display for Failure {
             Advice::Sentence(sentence) => write!(f, ". {sentence}"),
         })
     }
+}
+
+/// Returns the exit status of a process that this signal has ended.
+pub(crate) fn status_of(signal: i32) -> u8 {
+    128u8.saturating_add(u8::try_from(signal).unwrap_or(u8::MAX))
+}
+
+/// Terminates this process with a signal that it has handled. Returns only if that is impossible.
+pub(crate) fn die_of(signal: i32) -> Failure {
+    // Process 1 cannot die of its own signal, and would abort.
+    if std::process::id() != 1 {
+        logging::flush();
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    }
+    Failure::silent(status_of(signal))
+}
+
+/// Terminates this process with the signal that has stopped its command, if there was one. A shell
+/// stops its loop or script only if the child has died of the signal.
+pub(crate) fn die_if_stopped() -> Result<(), Failure> {
+    signals::received().map_or(Ok(()), |signal| Err(die_of(signal.as_raw())))
 }
 
 /// Prints a parser error, and the environment variables that caused it. clap reports `--help` as an

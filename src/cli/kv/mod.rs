@@ -37,6 +37,12 @@ pub(super) struct KvArgs {
     command: KvCommand,
 }
 
+impl KvArgs {
+    pub(super) fn is_watch(&self) -> bool {
+        matches!(self.command, KvCommand::Watch(_))
+    }
+}
+
 #[derive(Subcommand)]
 enum KvCommand {
     #[command(about = "Store a value under a key")]

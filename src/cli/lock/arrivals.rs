@@ -23,8 +23,9 @@ use tokio::time::Instant;
 
 use super::descendants::{self, Id, Process};
 use super::keeper::Front;
-use super::signals::{FORWARDED, Signals, not_ignored};
+use super::signals::{self, FORWARDED, not_ignored};
 use crate::cli::common::exit::Failure;
+use crate::tools::signals::Signals;
 
 /// The time within which a sender is taken to have signalled all its targets.
 pub(super) const WINDOW: Duration = Duration::from_millis(500);
@@ -86,7 +87,7 @@ impl Arrivals {
         let system = |error: io::Error| Failure::system(&error);
         let open = |front: Front| pipe::OpenOptions::new().open_receiver(front.reports_path());
         let reports = front.map(open).transpose().map_err(system)?;
-        let (own, last_own) = (Signals::open(&FORWARDED)?, Arc::default());
+        let (own, last_own) = (signals::open(&FORWARDED)?, Arc::default());
         for signal in not_ignored(&FORWARDED).map(Signal::as_raw) {
             let last_own = Arc::clone(&last_own);
             signal_hook::flag::register_usize(signal, last_own, signal as usize).map_err(system)?;

@@ -18,7 +18,7 @@ mod output;
 mod script;
 mod search;
 mod sentinel;
-pub(super) mod signals;
+mod signals;
 mod stop;
 mod tied;
 mod waiting;
@@ -54,7 +54,6 @@ pub(super) use commands::{
 use keeper::Front;
 use output::Output;
 pub(super) use output::{shown_id, text, time};
-pub(super) use signals::interrupted;
 pub(super) use tied::{TiedArgs, run_tied};
 
 /// Hold locks while a command runs; list, show, check and break locks.

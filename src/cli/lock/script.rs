@@ -10,7 +10,8 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::output::{self, Output, by_line, by_object, cycle_line, edge_object, refusal_line};
-use super::{SessionArgs, commands, interrupted};
+use super::signals::interrupted;
+use super::{SessionArgs, commands};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::client::Ticket;

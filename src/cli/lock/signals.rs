@@ -3,80 +3,30 @@
 //! A signal that is ignored at startup stays ignored, as `nohup` and background jobs expect.
 //! Installing a handler would break that, because `exec` resets handled signals to their default.
 
-use std::future::poll_fn;
-use std::task::Poll;
-
 use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::common::exit::Failure;
-
-/// Signals that end a process.
-pub(crate) const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
+use crate::cli::common::exit::{Failure, die_of, status_of};
+use crate::tools::signals::Signals;
 
 /// Signals that `lock` passes on to its command.
 pub(super) const FORWARDED: [Signal; 6] =
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
-/// Handlers for a set of signals, merged into one stream.
-pub(super) struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
-
-impl Signals {
-    /// Installs handlers for the `signals` that are not ignored. Must run inside a tokio runtime.
-    pub(super) fn open(signals: &[Signal]) -> Result<Signals, Failure> {
-        let streams = not_ignored(signals).map(|number| {
-            let stream = signal(SignalKind::from_raw(number.as_raw()));
-            stream.map(|stream| (number, stream)).map_err(|error| Failure::system(&error))
-        });
-        Ok(Signals(streams.collect::<Result<_, _>>()?))
-    }
-
-    /// Waits for the next signal. Cancel safe.
-    pub(super) async fn next(&mut self) -> Signal {
-        poll_fn(|context| {
-            for (number, stream) in &mut self.0 {
-                if stream.poll_recv(context).is_ready() {
-                    return Poll::Ready(*number);
-                }
-            }
-            Poll::Pending
-        })
-        .await
-    }
+/// Installs handlers for the `signals` that are not ignored. Must run inside a tokio runtime.
+pub(super) fn open(signals: &[Signal]) -> Result<Signals, Failure> {
+    Signals::open(not_ignored(signals)).map_err(|error| Failure::system(&error))
 }
 
-/// Resolves when a signal asks this process to end.
-pub(crate) fn interrupted() -> Result<impl Future<Output = Failure>, Failure> {
-    ended_by(&ENDING)
-}
-
-/// Waits for any of `signals`, and resolves to a failure with that signal's exit status.
-pub(crate) fn ended_by(
-    signals: &[Signal],
-) -> Result<impl Future<Output = Failure> + use<>, Failure> {
-    let mut signals = Signals::open(signals)?;
+/// Resolves to a failure with the exit status of the signal that asks this process to end.
+pub(super) fn interrupted() -> Result<impl Future<Output = Failure>, Failure> {
+    let mut signals = open(&[Signal::INT, Signal::TERM, Signal::HUP])?;
     Ok(async move { Failure::silent(status_of(signals.next().await.as_raw())) })
-}
-
-/// Returns the exit status of a process that this signal has ended.
-pub(super) fn status_of(signal: i32) -> u8 {
-    128u8.saturating_add(u8::try_from(signal).unwrap_or(u8::MAX))
 }
 
 /// Returns the failure for an end by this signal, or dies of it if it is SIGINT. After Ctrl-C, a
 /// shell goes on with its script unless its child has died in that way.
 pub(super) fn end_of(signal: i32) -> Failure {
     if signal == Signal::INT.as_raw() { die_of(signal) } else { Failure::silent(status_of(signal)) }
-}
-
-/// Terminates this process with a signal that it has handled. Returns only if that is impossible.
-pub(crate) fn die_of(signal: i32) -> Failure {
-    // Process 1 cannot die of its own signal, and would abort.
-    if std::process::id() != 1 {
-        crate::cli::common::logging::flush();
-        let _ = signal_hook::low_level::emulate_default_handler(signal);
-    }
-    Failure::silent(status_of(signal))
 }
 
 /// Returns the signals that this process does not ignore.

@@ -197,7 +197,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
             let _ends_the_gateway = ending.drop_guard_ref();
             tokio::select! {
                 biased;
-                _ = interrupted => Ok(()),
+                () = interrupted => Ok(()),
                 Some(()) = terminal_closed => Ok(()),
                 never = pinning => never,
                 failed = supervising => failed,

@@ -10,7 +10,6 @@ pub(super) mod replace;
 mod replace_lost;
 pub(super) mod revive;
 mod runner;
-pub(super) mod signals;
 mod startup_report;
 
 use std::ffi::OsString;

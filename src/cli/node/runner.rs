@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::init::check_founds_nothing;
 use super::revive::Own;
-use super::signals::{self, Hangups};
 use super::startup_report::StartupReport;
 use super::{RunArgs, check_log_file, no_failover};
 use crate::apps::replay::texts;
@@ -32,6 +31,7 @@ use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Store};
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal;
+use crate::tools::signals::{self, Hangups};
 
 const LOG_TARGET: &str = "indelible::cli::node";
 
@@ -93,7 +93,7 @@ impl Process {
             if let Some(tls) = monitor.tls.clone() {
                 signals::on_hangup(move || tls.renew()).map_err(|error| Failure::system(&error))?;
             }
-            let stop = signals::stop(hangups, Arc::clone(&runner.reopen_log_file));
+            let stop = signals::node_stop_signal(hangups, Arc::clone(&runner.reopen_log_file));
             let stop = stop.map_err(|error| Failure::system(&error))?;
             let stopping = async {
                 stop.await;

@@ -23,7 +23,6 @@ use super::output::{own, refusal_line, result};
 use super::screen::Screen;
 use super::status::no_quorum;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::lock::interrupted;
 use crate::client::Diagnosis;
 use crate::cluster::Cluster;
 use crate::services::poll::client::{
@@ -32,6 +31,7 @@ use crate::services::poll::client::{
 use crate::services::poll::{Office, PollId, Row, Told};
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
+use crate::tools::signals;
 
 /// Join under a name, answer polls, and save the results to a file.
 ///
@@ -87,7 +87,7 @@ pub(super) fn run(args: &ClientArgs) -> Result<(), Failure> {
         let mut voter = Voter::new(args, cluster, terms, results);
         tokio::select! {
             done = voter.run() => done,
-            _ = interrupted()? => {
+            () = signals::stop_signal().map_err(|error| Failure::system(&error))? => {
                 // If `end` fails, the session expires after its time to live.
                 let _ = voter.poll_client.end().await;
                 Ok(())

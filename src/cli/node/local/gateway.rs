@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures_util::future::OptionFuture;
-use rustix::process::Signal;
+use futures_util::future::{Either, OptionFuture};
 use tokio_util::sync::CancellationToken;
 
 use super::join_code;
@@ -13,11 +12,10 @@ use crate::cli::apps::api::{Api, ApiArgs, EntryRule};
 use crate::cli::apps::web::{self, DEFAULT_LISTEN, PageArgs, WebPage};
 use crate::cli::common::address;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::lock::signals::{ENDING, ended_by};
-use crate::cli::node::signals::Hangups;
 use crate::cluster::Cluster;
 use crate::services::table;
 use crate::text::invocation::CLUSTER_FLAGS;
+use crate::tools::signals::{self, Hangups};
 
 #[derive(clap::Args)]
 pub(super) struct GatewayArgs {
@@ -143,8 +141,12 @@ impl Gateway {
     }
 
     /// Resolves when a signal asks this process to end. For a gateway, SIGHUP means a reload.
-    pub(super) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
-        ended_by(if self.is_on() { &[Signal::INT, Signal::TERM] } else { &ENDING })
+    pub(super) fn interrupted(&self) -> Result<impl Future<Output = ()> + use<>, Failure> {
+        let stop = match self.is_on() {
+            true => signals::server_stop_signal().map(Either::Left),
+            false => signals::stop_signal().map(Either::Right),
+        };
+        stop.map_err(|error| Failure::system(&error))
     }
 
     /// Handles SIGHUP for a gateway, and resolves if its terminal closes. The nodes must run

@@ -1,17 +1,29 @@
-//! Signal handling of a node: shutdown, and reopening the log file.
+//! The signal handling of all long-running commands.
 //!
-//! SIGHUP has two meanings: a closing terminal sends it to end its programs, and log rotation sends
-//! it to make daemons reopen their logs. A node that has just lost its controlling terminal exits
-//! on SIGHUP. Any other node reopens its log file.
+//! - SIGINT and SIGTERM stop a command, even if it has inherited them as ignored. A script's
+//!   background jobs ignore SIGINT, so Ctrl-C would otherwise stop only some of its processes.
+//! - Under `nohup`, SIGHUP never stops a command. A server still reloads its files.
+//! - Otherwise SIGHUP has two meanings: a closing terminal sends it to end its programs, and
+//!   operators send it to make servers reload. A node exits only if it has just lost its terminal,
+//!   and `web` never does. A command that has nothing to reload stops.
+//! - Children can be waited for, even if SIGCHLD was inherited as ignored.
+//!
+//! Only `lock` keeps the inherited settings, because its job must get them.
 
 use std::fs::{self, File};
+use std::future::poll_fn;
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+
+use crate::threads;
 
 const LOG_TARGET: &str = "indelible::cli::signals";
 
@@ -21,9 +33,95 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A SIGHUP later than this after the terminal closed means log rotation (as after `disown`).
 const HUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The SIGHUP handler. Without a handler, SIGHUP would kill the process.
+/// Whether SIGHUP was ignored at startup. A handler replaces that setting.
+static IS_NOHUP: LazyLock<bool> = LazyLock::new(|| {
+    let status = fs::read("/proc/self/status").unwrap_or_default();
+    ignores(&String::from_utf8_lossy(&status), Signal::HUP.as_raw())
+});
+
+/// The number of the latest signal for [`stop_signal`], or 0.
+static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
+
+/// Replaces the inherited settings of a long-running command. Must run before any handler is
+/// installed.
+#[allow(unsafe_code)]
+pub(crate) fn reset_inherited() {
+    LazyLock::force(&IS_NOHUP);
+    for signal in [Signal::INT, Signal::TERM, Signal::CHILD] {
+        // SAFETY: the default action runs no code in this process, and replaces no handler.
+        unsafe { libc::signal(signal.as_raw(), libc::SIG_DFL) };
+    }
+}
+
+/// Returns the signals that stop a command that has nothing to reload. Under `nohup`, SIGHUP gets
+/// no handler, so that child processes inherit it as ignored.
+fn stopping() -> impl Iterator<Item = Signal> {
+    [Signal::INT, Signal::TERM].into_iter().chain((!*IS_NOHUP).then_some(Signal::HUP))
+}
+
+/// Resolves when a signal stops a command that has nothing to reload. Must be called inside a tokio
+/// runtime.
+pub(crate) fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    for number in stopping().map(Signal::as_raw) {
+        signal_hook::flag::register_usize(number, Arc::clone(&RECEIVED), number as usize)?;
+    }
+    Ok(Signals::open(stopping())?.first())
+}
+
+/// Like [`stop_signal`], for a server, which handles SIGHUP separately.
+pub(crate) fn server_stop_signal() -> io::Result<impl Future<Output = ()>> {
+    Ok(Signals::open([Signal::INT, Signal::TERM])?.first())
+}
+
+/// Returns the latest signal since the call of [`stop_signal`], even if no task has seen it.
+pub(crate) fn received() -> Option<Signal> {
+    Signal::from_named_raw(RECEIVED.load(Ordering::SeqCst) as i32)
+}
+
+/// Runs `clean_up` and exits when a signal stops a command that may be blocked in a system call.
+/// The result of `clean_up` lives until the exit.
+pub(crate) fn exit_after<T: 'static>(clean_up: fn() -> T) -> io::Result<()> {
+    let mut signals = signal_hook::iterator::Signals::new(stopping().map(Signal::as_raw))?;
+    let wait = move || {
+        if let Some(number) = signals.forever().next() {
+            let _kept = clean_up();
+            std::process::exit(128 + number);
+        }
+    };
+    threads::spawn("signals", wait).map(drop)
+}
+
+/// Handlers for a set of signals, merged into one stream.
+pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    /// Installs the handlers. Must run inside a tokio runtime.
+    pub(crate) fn open(signals: impl IntoIterator<Item = Signal>) -> io::Result<Signals> {
+        let open = |number: Signal| Ok((number, signal(SignalKind::from_raw(number.as_raw()))?));
+        signals.into_iter().map(open).collect::<io::Result<_>>().map(Signals)
+    }
+
+    /// Waits for the next signal. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Signal {
+        poll_fn(|context| {
+            for (number, stream) in &mut self.0 {
+                if stream.poll_recv(context).is_ready() {
+                    return Poll::Ready(*number);
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    async fn first(mut self) {
+        self.next().await;
+    }
+}
+
+/// The SIGHUP handler of a node. Without a handler, SIGHUP would kill the process.
 pub(crate) struct Hangups {
-    signal: Signal,
+    signal: unix::Signal,
     /// The terminal that ends this node when it closes.
     terminal: Terminal,
 }
@@ -31,14 +129,12 @@ pub(crate) struct Hangups {
 impl Hangups {
     /// Installs the handler. Must be called before any slow startup work.
     pub(crate) fn take() -> io::Result<Hangups> {
-        // `nohup` sets SIGHUP to ignored. Check that before the handler replaces the setting.
-        let is_nohup = is_ignored(SignalKind::hangup());
-        let terminal = if is_nohup { Terminal::None } else { Terminal::find(None) };
+        let terminal = if *IS_NOHUP { Terminal::None } else { Terminal::find(None) };
         Ok(Hangups { signal: signal(SignalKind::hangup())?, terminal })
     }
 
     /// Returns when the terminal has closed; notifies `reopen` when logs were rotated.
-    pub(super) async fn end(mut self, reopen: Arc<Notify>) {
+    pub(crate) async fn end(mut self, reopen: Arc<Notify>) {
         loop {
             let is_tied = self.terminal != Terminal::None;
             let is_hangup = tokio::select! {
@@ -55,10 +151,13 @@ impl Hangups {
     }
 }
 
-/// Resolves when this process is asked to stop, and notifies `reopen` on log rotation. Repeating
+/// Resolves when this node is asked to stop, and notifies `reopen` on log rotation. Repeating
 /// the same signal exits immediately. A different signal does not, because a terminal and a parent
 /// process may each send one.
-pub(crate) fn stop(hangups: Hangups, reopen: Arc<Notify>) -> io::Result<impl Future<Output = ()>> {
+pub(crate) fn node_stop_signal(
+    hangups: Hangups,
+    reopen: Arc<Notify>,
+) -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {
@@ -116,12 +215,7 @@ impl Terminal {
     }
 }
 
-/// Whether this process was started with the signal `kind` ignored.
-fn is_ignored(kind: SignalKind) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignores(&status, kind.as_raw_value())
-}
-
+/// Whether the text of `/proc/PID/status` lists this signal as ignored.
 fn ignores(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
