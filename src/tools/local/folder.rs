@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -72,8 +72,11 @@ impl RunFolder {
         remove_leftovers(&base, prefix);
         for _ in 0..ATTEMPTS_MAX {
             let prefix = format!("{prefix}{}-", std::process::id());
+            // The logs and traces of a run must not be readable in a shared directory.
+            let private = fs::Permissions::from_mode(0o700);
+            let mut builder = tempfile::Builder::new();
             let folder =
-                tempfile::Builder::new().prefix(&prefix).rand_bytes(4).tempdir_in(&base)?;
+                builder.prefix(&prefix).rand_bytes(4).permissions(private).tempdir_in(&base)?;
             let lock = if keep { None } else { take_lock(folder.path())? };
             if keep || lock.is_some() {
                 return Ok(RunFolder { path: folder.keep(), has_made_base, lock });
@@ -163,6 +166,7 @@ mod tests {
         let base = tempfile::tempdir().expect("a base");
         let folder = RunFolder::create(base.path(), false).expect("a folder");
         assert!(folder.path().is_absolute());
+        assert_eq!(folder.path().metadata().expect("it exists").mode() & 0o777, 0o700);
         assert_eq!(names(base.path()), [folder.name()]);
         fs::create_dir_all(folder.path().join("node-0/blobs")).expect("content");
         drop(folder);
