@@ -3,20 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tokio::signal::unix::{SignalKind, signal};
-
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
-use crate::cluster::{Cluster, RENUMBER};
+use crate::cluster::RENUMBER;
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
 use crate::storage::wal::Contents;
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 use crate::text::{self, terminal::harmless};
 use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, stream};
+use crate::tools::signals;
 
 /// Back up a cluster to a file.
 ///
@@ -131,13 +130,15 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     if !stream::is_stream(target) {
         let advice = "To write the backup to standard output instead, pass --to -";
         volume::check_inside(target).map_err(|failure| failure.and(advice))?;
+        signals::exit_after(backup::remove_unfinished).map_err(|error| Failure::system(&error))?;
     }
     if !args.from_store.is_empty() {
         return from_stores(args, target);
     }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
-    let fetched = unanswered::run(&cluster, fetch(&cluster, target, args.erase_hidden))?;
+    let fetching = async { Ok(backup::fetch(&cluster, target, args.erase_hidden).await?) };
+    let fetched: Fetched = unanswered::run(&cluster, fetching)?;
     report(
         target,
         &format!(
@@ -176,23 +177,6 @@ fn report(target: &Path, line: &str) -> Result<(), Failure> {
     }
     logging::print(line);
     Ok(())
-}
-
-/// Writes a backup. On SIGINT or SIGTERM, the unfinished file is removed before the command exits.
-async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fetched, Failure> {
-    // A write to a full pipe blocks this thread, so a signal handler would never run.
-    if stream::is_stream(target) {
-        return Ok(backup::fetch(cluster, target, erases).await?);
-    }
-    let on = |kind| signal(kind).map_err(|error| Failure::system(&error));
-    let (mut interrupt, mut terminate) =
-        (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
-    let ended_by = |kind: SignalKind| Err(Failure::silent(128 + kind.as_raw_value() as u8));
-    tokio::select! {
-        fetched = backup::fetch(cluster, target, erases) => Ok(fetched?),
-        _ = interrupt.recv() => ended_by(SignalKind::interrupt()),
-        _ = terminate.recv() => ended_by(SignalKind::terminate()),
-    }
 }
 
 /// Writes a backup from stopped stores, and prints what it holds.

@@ -6,7 +6,8 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use tempfile::{Builder, NamedTempFile};
 
@@ -15,14 +16,31 @@ use crate::storage::disk::sync;
 /// The prefix of the temporary file's name.
 const PREFIX: &str = ".indelible-backup-";
 
+/// The temporary file that this process has created last.
+static LATEST: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+/// Removes the file of an interrupted `backup` command, which runs no destructors. While the result
+/// lives, no new file is created.
+#[cfg(feature = "cli")]
+pub(crate) fn remove_unfinished() -> impl Sized {
+    let latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(path) = &*latest {
+        // A finished backup has its final name by now.
+        let _ = fs::remove_file(path);
+    }
+    latest
+}
+
 /// Creates and locks a temporary file beside `target`. The file is removed on drop.
 pub(super) fn create(target: &Path) -> io::Result<NamedTempFile> {
     let folder = sync::parent(target);
     // Check the folder first: an error from `tempfile` would name a random temporary file.
     folder.metadata()?;
     remove_leftovers(folder);
+    let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
         let file = Builder::new().prefix(PREFIX).tempfile_in(folder)?;
+        *latest = Some(file.path().to_owned());
         let is_held = matches!(file.as_file().try_lock(), Err(TryLockError::WouldBlock));
         // Another backup may have removed the file as a leftover before it was locked.
         if !is_held && file.as_file().metadata()?.nlink() > 0 {
