@@ -5,8 +5,10 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use mimalloc::{MiMalloc, sys};
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 /// How long mimalloc keeps freed memory, in milliseconds. With its default of one second, a node's
 /// peak would include all the large buffers that it has freed in that time.
@@ -30,6 +32,32 @@ pub const ALLOCATOR: Allocator = Allocator;
 pub(super) fn shorten_purge_delay() {
     // SAFETY: the function stores the value atomically, and takes no pointers.
     unsafe { sys::mi_option_set_default(sys::mi_option_purge_delay, PURGE_DELAY_MS) }
+}
+
+/// Whether this process was started with transparent huge pages enabled.
+static HAD_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
+
+/// Runs before the constructor of mimalloc, which disables huge pages. Lower numbers run first.
+// SAFETY: the function needs no initialized runtime. It makes one system call, and sets an atomic.
+#[used]
+#[unsafe(link_section = ".init_array.00099")]
+static RECORD_HUGE_PAGES: extern "C" fn() = record_huge_pages;
+
+extern "C" fn record_huge_pages() {
+    HAD_HUGE_PAGES.store(transparent_huge_pages_are_disabled() == Ok(false), Ordering::Relaxed);
+}
+
+/// Starts a user's program with the setting for huge pages that this process has inherited.
+/// mimalloc disables them with a flag that survives `fork` and `exec`.
+pub(super) fn with_inherited_settings<T>(start: impl FnOnce() -> T) -> T {
+    if !HAD_HUGE_PAGES.load(Ordering::Relaxed) {
+        return start();
+    }
+    // Errors are ignored, because the setting affects only speed and memory use.
+    let _ = disable_transparent_huge_pages(false);
+    let started = start();
+    let _ = disable_transparent_huge_pages(true);
+    started
 }
 
 // SAFETY: all blocks are those of mimalloc, which gets the caller's arguments unchanged.

@@ -23,6 +23,7 @@ use super::replay::{self, RunPage};
 use crate::apps::master::counted;
 use crate::apps::master::expected_output::{OutputMatch, compare, count_differences, diff};
 use crate::apps::master::ignored::Checker;
+use crate::cli::allocator::with_inherited_settings;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::text::invocation::PROGRAM;
@@ -119,7 +120,8 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     let system = |error: io::Error| Failure::system(&error);
     if !orphans::adopt().map_err(system)? {
         // A new process has no children, so it cannot kill a stranger.
-        let again = Command::new(super::program()?).args(std::env::args_os().skip(1)).status();
+        let mut again = Command::new(super::program()?);
+        let again = with_inherited_settings(|| again.args(std::env::args_os().skip(1)).status());
         let code = again.map_err(system)?.code();
         return Err(Failure::silent(code.map_or(Status::Failed as u8, |code| code as u8)));
     }
@@ -480,15 +482,15 @@ fn run_case(
 ) -> io::Result<Outcome> {
     let group = ProcessGroup::create()?;
     let began = Instant::now();
-    let mut shell = group
-        .shell(command)
+    let mut shell = group.shell(command);
+    shell
         .env_remove(REPLAY_VARIABLE)
         .envs(page.map(|page| (REPLAY_VARIABLE, page)))
         .current_dir(root)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
+        .stderr(Stdio::piped());
+    let mut shell = with_inherited_settings(|| shell.spawn())?;
     let stdin = shell.stdin.take();
     let input = case.input.clone();
     // The thread is not joined, because a process that outlives the shell may keep the pipe full.

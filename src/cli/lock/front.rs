@@ -26,6 +26,7 @@ use signal_hook::iterator::Signals;
 use super::descendants::{self, Killer, Process};
 use super::output::Output;
 use super::signals::{FORWARDED, end_of, not_ignored};
+use crate::cli::allocator::with_inherited_settings;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::shell;
 
@@ -57,14 +58,14 @@ pub(super) fn run(output: Output) -> Result<(), Failure> {
     // still keeps out every process that lacks those capabilities.
     let _ = process::set_dumpable_behavior(DumpableBehavior::Dumpable);
     let (reader, mut reports) = std::io::pipe().map_err(system)?;
-    let keeper = Command::new(OWN_PROGRAM)
+    let mut keeper = Command::new(OWN_PROGRAM);
+    keeper
         .arg0(KEEPER.to_string_lossy().as_ref())
         .args(std::env::args_os().skip(1))
         .env(FRONT_VARIABLE, std::process::id().to_string())
         .env(shell::PROGRAM_VARIABLE, shell::program())
-        .env(REPORTS_VARIABLE, reader.as_raw_fd().to_string())
-        .spawn()
-        .map_err(system)?;
+        .env(REPORTS_VARIABLE, reader.as_raw_fd().to_string());
+    let keeper = with_inherited_settings(|| keeper.spawn()).map_err(system)?;
     let keeper = Pid::from_child(&keeper);
     loop {
         for signal in signals.wait().filter(|signal| *signal != Signal::CHILD.as_raw()) {

@@ -27,6 +27,7 @@ use super::output::Output;
 use super::sentinel::Sentinel;
 use super::signals::{FORWARDED, end_of};
 use super::stop::{self, Stop};
+use crate::cli::allocator::with_inherited_settings;
 use crate::cli::common::exit::Failure;
 use crate::cli::common::logging;
 use crate::client::Lease;
@@ -119,8 +120,8 @@ pub(super) fn start<'t>(
 ) -> std::io::Result<Supervisor<'t>> {
     let token = tokens.iter().map(|(_, token)| token.0).max().unwrap_or_default();
     descendants::adopt_orphans()?;
-    let child = Command::new(OWN_PROGRAM)
-        .arg0("indelible")
+    let mut tied = Command::new(OWN_PROGRAM);
+    tied.arg0("indelible")
         .arg("tied")
         .args(logging::flags())
         .args(output.json.then_some("--json"))
@@ -132,8 +133,8 @@ pub(super) fn start<'t>(
         .env(HOLDERS_VARIABLE, nested::holders(client.id()))
         .env_remove(FRONT_VARIABLE)
         .env_remove(REPORTS_VARIABLE)
-        .env_remove(shell::PROGRAM_VARIABLE)
-        .spawn()?;
+        .env_remove(shell::PROGRAM_VARIABLE);
+    let child = with_inherited_settings(|| tied.spawn())?;
     let child = Pid::from_child(&child);
     let read = |pid: Pid| Process::read(pid.as_raw_pid()).ok_or(std::io::ErrorKind::NotFound);
     let stop = Stop::new(read(front.pid)?, read(child)?);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::descendants::Process;
 use super::output::Output;
+use crate::cli::allocator::with_inherited_settings;
 use crate::cli::common::exit::{Failure, Status};
 use crate::tools::local::tied;
 
@@ -44,7 +45,7 @@ fn exec(args: &TiedArgs) -> Result<(), Failure> {
         std::thread::sleep(Duration::from_millis(1));
     }
     let Some((program, rest)) = args.command.split_first() else { return Ok(()) };
-    let error = std::process::Command::new(program).args(rest).exec();
+    let error = with_inherited_settings(|| std::process::Command::new(program).args(rest).exec());
     let is_missing = error.kind() == std::io::ErrorKind::NotFound;
     let code = if is_missing { STATUS_NOT_FOUND } else { STATUS_NOT_RUN };
     let line = format!("cannot run {}: {error}", program.to_string_lossy());
