@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use super::load;
 use crate::cli::admin::retention;
 use crate::cli::common::confirm::ConfirmArgs;
-use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::exit::{Failure, Status, die_if_stopped};
 use crate::cli::common::message_loss::LossArgs;
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::unanswered;
+use crate::cli::common::{logging, unanswered};
 use crate::cli::node::local::commit::CommitArgs;
 use crate::cli::write_line;
 use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
@@ -25,6 +26,7 @@ use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, LocalCluster};
+use crate::tools::signals;
 use progress::{Progress, timestamp};
 
 /// Measure the throughput and latency of a cluster.
@@ -36,7 +38,7 @@ use progress::{Progress, timestamp};
 ///
 /// At the end, `bench` waits up to 3 seconds for the remaining responses. It reports the requests
 /// that are still unanswered, includes their waiting time in the latency, and fails if the cluster
-/// has stopped responding.
+/// has stopped responding. After Ctrl-C, it prints the result so far without waiting.
 ///
 /// The messages remain in the chat log, where a size limit can make them evict older history. If
 /// the cluster already has history, `bench` therefore asks for confirmation before it sends any.
@@ -152,7 +154,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Usage, line));
     }
     Load::check(args.clients, args.work())?;
-    crate::cli::runtime()?.wait_for(async {
+    let outcome = crate::cli::runtime()?.wait_for(async {
         match args.local {
             Some(nodes) => measure_here(nodes, args).await,
             None => {
@@ -166,10 +168,23 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
                 if !args.locks && !args.confirm.is_given() {
                     confirm_if_used(&cluster, args.confirm).await?;
                 }
-                measure(&cluster, args).await
+                measure(&cluster, args, &interruption()?).await
             }
         }
-    })
+    });
+    die_if_stopped().and(outcome)
+}
+
+/// Returns a token that a signal cancels. From now on, Ctrl-C no longer interrupts a prompt.
+fn interruption() -> Result<CancellationToken, Failure> {
+    let stop = signals::stop_signal().map_err(|error| Failure::system(&error))?;
+    let token = CancellationToken::new();
+    let to_cancel = token.clone();
+    tokio::spawn(async move {
+        stop.await;
+        to_cancel.cancel();
+    });
+    Ok(token)
 }
 
 /// Asks for confirmation, unless the cluster's history is known to be empty.
@@ -207,16 +222,24 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<(), Failure> {
         log: "warn".to_owned(),
     };
     let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);
+    let interruption = interruption()?;
     let mut cluster = LocalCluster::format_as(options, |cluster| {
         if runs_all { cluster.with_all_services() } else { cluster }.with_service(args.service())
     })?;
     cluster.start_all()?;
-    cluster.ready(READY_TIMEOUT).await?;
-    measure(cluster.cluster(), args).await
+    let Some(ready) = interruption.run_until_cancelled(cluster.ready(READY_TIMEOUT)).await else {
+        return Ok(());
+    };
+    ready?;
+    measure(cluster.cluster(), args, &interruption).await
 }
 
 /// Runs the load and prints the result.
-async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<(), Failure> {
+async fn measure(
+    cluster: &Cluster,
+    args: &BenchArgs,
+    interruption: &CancellationToken,
+) -> Result<(), Failure> {
     let measure = Duration::from_secs(args.seconds);
     let warm_up = measure / 10;
     let amount = Amount::Time { warm_up, measure };
@@ -228,19 +251,27 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<(), Failure> {
     let open = || Client::open_with(cluster, client::new_id(), options);
     let load = Load::new(args.clients, name, args.work(), amount)
         .with_depth(args.depth())
-        .with_rate(args.rate);
+        .with_rate(args.rate)
+        .until(interruption.clone());
     let tally = if args.progress {
         let progress = Arc::new(Progress::start(warm_up, measure, *args.interval));
         let counted = Arc::clone(&progress);
         let running = async { Ok(load.run(open, move |it| counted.acknowledge(it)).await?) };
-        tokio::try_join!(running, progress.print(args.json))?.0
+        let printing = interruption.run_until_cancelled(progress.print(args.json));
+        tokio::try_join!(running, async { printing.await.transpose() })?.0
     } else {
         load.run(open, |_| ()).await?
     };
+    if interruption.is_cancelled() {
+        return report_interrupted(args, &tally, tally.took.saturating_sub(warm_up).min(measure));
+    }
     if tally.acknowledged == 0 {
         return Err(load::timed_out(cluster, &tally, "no requests were acknowledged").await);
     }
-    write_line(&if args.json { to_json(args, &tally) } else { to_text(args, &tally) })?;
+    write_line(&match args.json {
+        true => load::with_latency(to_json(args, &tally, measure), &tally),
+        false => to_text(args, &tally, measure),
+    })?;
     if tally.ends_in_an_outage() {
         let what = "the cluster stopped responding before the benchmark ended";
         return Err(load::timed_out(cluster, &tally, what).await);
@@ -248,14 +279,31 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn to_json(args: &BenchArgs, tally: &Tally) -> String {
+/// Prints the result of a run that a signal has stopped after the time `measured`.
+fn report_interrupted(args: &BenchArgs, tally: &Tally, measured: Duration) -> Result<(), Failure> {
+    if tally.acknowledged == 0 {
+        logging::print("indelible: interrupted before any request was measured");
+        return Ok(());
+    }
+    let seconds = measured.as_secs_f64();
+    if !args.json {
+        let result = to_text(args, tally, measured);
+        return write_line(&format!("{result}; interrupted after {seconds:.1} s"));
+    }
+    let mut object = to_json(args, tally, measured);
+    object["seconds"] = json!(seconds);
+    object["interrupted"] = json!(true);
+    write_line(&load::with_latency(object, tally))
+}
+
+fn to_json(args: &BenchArgs, tally: &Tally, measured: Duration) -> serde_json::Value {
     let count = tally.acknowledged;
     // The nodes of another cluster do not report their commit modes, which may differ.
     let commit = if args.commit_mode() == CommitMode::Sled { "sled" } else { "tail" };
     let mut object = json!({
         "clients": args.clients, "seconds": args.seconds, "target_rate": args.rate,
         "nodes": args.local, "commit": args.local.map(|_| commit),
-        "rate": count as f64 / args.seconds as f64,
+        "rate": count as f64 / measured.as_secs_f64(),
         "timestamp": timestamp(SystemTime::now()),
         "unanswered": tally.unanswered,
         "unanswered_wait_us": tally.unanswered_wait.as_micros() as u64,
@@ -267,12 +315,12 @@ fn to_json(args: &BenchArgs, tally: &Tally) -> String {
         object["depth"] = json!(args.depth());
         object["size"] = json!(args.size);
     }
-    load::with_latency(object, tally)
+    object
 }
 
-fn to_text(args: &BenchArgs, tally: &Tally) -> String {
+fn to_text(args: &BenchArgs, tally: &Tally, measured: Duration) -> String {
     let (count, clients, size) = (tally.acknowledged, args.clients, args.size);
-    let rate = count as f64 / args.seconds as f64;
+    let rate = count as f64 / measured.as_secs_f64();
     let result = if args.locks {
         format!("{count} locked and unlocked, {rate:.0}/s with {clients} clients")
     } else {

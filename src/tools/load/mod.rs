@@ -24,6 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::client::{self, Client, Refused};
 use crate::services::all::Refusal;
@@ -46,6 +47,8 @@ pub struct Load {
     work: Work,
     /// Stop condition.
     amount: Amount,
+    /// Stops the clients early. Requests in flight are then not counted.
+    interruption: CancellationToken,
 }
 
 /// The request that a client repeats.
@@ -150,7 +153,8 @@ impl Load {
     /// Creates a load test with this number of clients, which all send under `name`.
     #[must_use]
     pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
-        Load { clients, depth: 1, rate: None, name: name.into(), work, amount }
+        let interruption = CancellationToken::new();
+        Load { clients, depth: 1, rate: None, name: name.into(), work, amount, interruption }
     }
 
     /// Rejects a load that could exhaust the memory before it fails for a different reason.
@@ -171,6 +175,11 @@ impl Load {
     /// Sets the requests per second of a timed load. The rate must not be 0.
     pub(crate) fn with_rate(self, rate: Option<u64>) -> Load {
         Load { rate, ..self }
+    }
+
+    /// Makes the load return its result so far when this token is canceled.
+    pub(crate) fn until(self, interruption: CancellationToken) -> Load {
+        Load { interruption, ..self }
     }
 
     /// Runs the load with clients that `open` creates, and calls `on_reply` with the latency of
@@ -238,6 +247,7 @@ impl ClientLoop {
     async fn run(self, on_reply: impl Fn(Duration)) -> Result<(Tally, Client), Error> {
         let mut tally = Tally::new();
         let mut in_flight = FuturesUnordered::new();
+        let mut interrupted = Box::pin(self.load.interruption.clone().cancelled_owned());
         loop {
             while in_flight.len() < self.load.depth
                 && let Some(request) = self.next_request(tally.sent)
@@ -246,7 +256,12 @@ impl ClientLoop {
                 let outcome = self.send(request, tally.sent);
                 in_flight.push(async move { (request, outcome.await) });
             }
-            let Some((request, outcome)) = in_flight.next().await else { break };
+            let next = tokio::select! {
+                biased;
+                next = in_flight.next() => next,
+                () = &mut interrupted => None,
+            };
+            let Some((request, outcome)) = next else { break };
             match (outcome?, self.load.amount) {
                 (Outcome::Acknowledged, amount) => {
                     let now = self.begun.elapsed();
