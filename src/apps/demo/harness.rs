@@ -20,6 +20,7 @@ use crate::paxos::{NodeId, Slot};
 use crate::storage::wal::CommitMode;
 use crate::tools::load::storm::{Acknowledgement, Storm};
 use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
+use crate::tools::local::process::path_flag;
 use crate::tools::local::{LocalCluster, Pause};
 use crate::wire::drop::Loss;
 
@@ -52,7 +53,7 @@ impl<'o> DemoHarness<'o> {
         cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
         for node in replicas(&cluster) {
             let file = cluster.folder().join(executed(node));
-            cluster.set_flags_of(node, &[&format!("--log-file={}", file.display())]);
+            cluster.set_os_flags_of(node, vec![path_flag("--log-file=", &file)]);
             cluster.start(node)?;
         }
         cluster.ready(WAIT_TIMEOUT).await?;

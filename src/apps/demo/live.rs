@@ -37,6 +37,7 @@ use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
 use crate::tools::local::journal::now_us;
 use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
+use crate::tools::local::process::path_flag;
 use crate::tools::local::{self, LocalCluster};
 use crate::tools::signals::stop_signal;
 use crate::wire::client::Order;
@@ -229,8 +230,8 @@ impl<'o> Live<'o> {
         }
         self.starts += 1;
         let path = self.cluster.folder().join(format!("{}-{}.trace", node.0, self.starts));
-        let flags = [format!("--trace={}", path.display()), "--trace-at-once".to_owned()];
-        self.cluster.set_flags_of(node, &flags.each_ref().map(String::as_str));
+        let flags = vec![path_flag("--trace=", &path), "--trace-at-once".into()];
+        self.cluster.set_os_flags_of(node, flags);
         let frees = !self.options.keep;
         let old =
             std::mem::replace(&mut self.traces[usize::from(node.0)], TraceReader::new(path, frees));

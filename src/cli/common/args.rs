@@ -15,9 +15,10 @@ use super::environment::is_given;
 use super::exit::{Failure, Status};
 use super::suggested_flags::SuggestedFlags;
 use super::{given_id, name_mismatch};
-use crate::cli::node::revive::{absolute, flag};
+use crate::cli::node::revive::absolute;
 use crate::cluster::{Cluster, Service};
 use crate::services::table::{self, ServiceSpec};
+use crate::tools::local::process::path_flag;
 use crate::wire::cluster_id::ClusterId;
 
 /// The default name of a cluster that is given by addresses.
@@ -112,7 +113,7 @@ impl ClusterArgs {
     pub(crate) fn to_flags(&self) -> Result<Vec<OsString>, Failure> {
         let mut words = Vec::new();
         if let Some(path) = self.file() {
-            words.push(flag("--cluster-file=", &absolute(path)?));
+            words.push(path_flag("--cluster-file=", &absolute(path)?));
         }
         words.extend(self.cluster_name.iter().map(|name| format!("--cluster-name={name}").into()));
         if !self.replicas.is_empty() {

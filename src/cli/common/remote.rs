@@ -8,12 +8,13 @@ use super::certificate::{Holder, Selection, TlsFlag, TlsParser};
 use super::exit::{Failure, Status};
 use super::suggested_flags::SuggestedFlags;
 use super::{environment, given_id};
-use crate::cli::node::revive::{absolute, flag};
+use crate::cli::node::revive::absolute;
 use crate::client::{ClusterIdentity, LinkError, expect_id, forget_cluster, pin_members};
 use crate::cluster::{Cluster, Service};
 use crate::net::tls::{self, Tls};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::cluster_id::StoredId;
+use crate::tools::local::process::path_flag;
 use crate::wire::cluster_id::{Affiliation, ClusterId, StoreOrigin};
 use crate::wire::introduction::Stores;
 
@@ -200,7 +201,7 @@ impl RemoteArgs {
                 );
                 return Err(Failure::new(Status::Usage, line));
             }
-            words.push(flag("--certs=", &folder.with_file_name(name(other))));
+            words.push(path_flag("--certs=", &folder.with_file_name(name(other))));
         }
         words.extend(self.tls.map(|allowed| format!("--tls={}", allowed.name()).into()));
         Ok(words)

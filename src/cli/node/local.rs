@@ -20,7 +20,6 @@ use self::commit::CommitArgs;
 use self::gateway::{Gateway, GatewayArgs};
 use super::faults::FaultArgs;
 use super::no_failover;
-use super::revive::flag;
 use crate::cli::apps::replay::RunPage;
 use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
@@ -38,7 +37,7 @@ use crate::storage::wal::{CommitMode, Identity, Options, Store};
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::{self, Cause, Journal};
 use crate::tools::local::local_cluster::commit_flag;
-use crate::tools::local::process::{Output, Process};
+use crate::tools::local::process::{Output, Process, path_flag};
 
 /// Run a whole cluster on this machine.
 ///
@@ -488,8 +487,8 @@ fn start(
     let args = [
         "node".into(),
         format!("--id={id}").into(),
-        flag("--cluster-file=", file),
-        flag("--store=", &store(dir, id)),
+        path_flag("--cluster-file=", file),
+        path_flag("--store=", &store(dir, id)),
     ];
     let args = args.into_iter().chain(flags).chain(logging::flags().into_iter().map(Into::into));
     Process::spawn(&program, args, Output::Nowhere, &log(dir, id))

@@ -12,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::paxos::NodeId;
 use crate::services::poll::supervisor::{self, Launch, Revival};
 use crate::services::table;
+use crate::tools::local::process::path_flag;
 
 const LOG_TARGET: &str = "indelible::cli::revive";
 
@@ -101,8 +102,8 @@ impl ReviveArgs {
         let mut args = vec![OsString::from("node")];
         args.extend(own.named.flags_for(own.node, NodeId(id))?);
         args.push(format!("--id={id}").into());
-        args.push(flag("--store=", &store));
-        args.push(flag(&format!("--revive={}=", own.node.0), &back));
+        args.push(path_flag("--store=", &store));
+        args.push(path_flag(&format!("--revive={}=", own.node.0), &back));
         args.push(format!("--restart-delay={}", self.restart_delay).into());
         args.extend(logging::flags().into_iter().map(OsString::from));
         args.extend_from_slice(run);
@@ -138,13 +139,6 @@ impl Own<'_> {
 /// Returns the path in absolute form.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     std::path::absolute(path).map_err(|error| Failure::new(Status::Missing, error))
-}
-
-/// Returns a flag with a path as its value.
-pub(crate) fn flag(name: &str, path: &Path) -> OsString {
-    let mut flag = OsString::from(name);
-    flag.push(path);
-    flag
 }
 
 fn member_store(text: &str) -> Result<(u16, PathBuf), String> {

@@ -25,9 +25,9 @@ impl Place {
     }
 
     /// Returns the program and arguments that make `program` run at this place with `args`.
-    pub(super) fn line(&self, program: &Path, args: &[String]) -> (OsString, Vec<OsString>) {
+    pub(super) fn line(&self, program: &Path, args: &[OsString]) -> (OsString, Vec<OsString>) {
         let enter = self.enter.iter().map(OsString::from);
-        let mut words = enter.chain([program.into()]).chain(args.iter().map(OsString::from));
+        let mut words = enter.chain([program.into()]).chain(args.iter().cloned());
         (words.next().unwrap_or_default(), words.collect())
     }
 }
@@ -42,7 +42,7 @@ mod tests {
         let line = |enter: &[&str]| {
             let enter = enter.iter().map(|word| (*word).to_owned()).collect();
             let place = Place { enter, ..Place::loopback(7000) };
-            place.line(Path::new("/bin/node"), &["--id=0".to_owned()])
+            place.line(Path::new("/bin/node"), &["--id=0".into()])
         };
         assert_eq!(line(&[]), ("/bin/node".into(), vec!["--id=0".into()]));
         let inside = ["--net=x".into(), "--".into(), "/bin/node".into(), "--id=0".into()];

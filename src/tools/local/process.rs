@@ -6,7 +6,7 @@
 //! parent's `INDELIBLE_` variables are not passed on, because a child gets all its options on the
 //! command line.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -41,6 +41,13 @@ pub(crate) fn command(program: &Path) -> Command {
         }
     }
     command
+}
+
+/// Appends a path, which need not be UTF-8, to the beginning of a flag such as `--store=`.
+pub(crate) fn path_flag(name: &str, path: &Path) -> OsString {
+    let mut flag = OsString::from(name);
+    flag.push(path);
+    flag
 }
 
 impl Process {

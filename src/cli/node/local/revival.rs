@@ -10,11 +10,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::{LocalArgs, POLL_INTERVAL, members_with_open_store, store};
-use crate::cli::node::revive::flag;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
 use crate::services::table;
 use crate::storage::wal::{self, Store};
+use crate::tools::local::process::path_flag;
 
 /// Whether the replicas of this cluster restart each other.
 pub(super) fn is_on(cluster: &Cluster) -> bool {
@@ -32,7 +32,7 @@ pub(super) fn flags(args: &LocalArgs, cluster: &Cluster, own: NodeId) -> Vec<OsS
     if !replicas(cluster).any(|node| node == own) {
         return Vec::new();
     }
-    let revive = |NodeId(id)| flag(&format!("--revive={id}="), &store(&args.dir, id));
+    let revive = |NodeId(id)| path_flag(&format!("--revive={id}="), &store(&args.dir, id));
     let delay = args.restart_delay.map(|delay| {
         // Remove the spaces from a long duration, because users may paste the flag into a shell.
         format!("--restart-delay={delay}").replace(' ', "").into()
