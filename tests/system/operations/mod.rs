@@ -7,6 +7,8 @@ mod make_test;
 mod monitoring;
 mod packaging;
 mod process_faults;
+mod signals;
+mod surroundings;
 mod traces;
 
 use libtest_mimic::Trial;
@@ -20,6 +22,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         monitoring::tests(),
         packaging::tests(),
         process_faults::tests(),
+        signals::tests(),
+        surroundings::tests(),
         traces::tests(),
     ];
     parts.into_iter().flatten().collect()
