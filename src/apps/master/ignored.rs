@@ -1,15 +1,20 @@
 //! Explains why the master ignores or rejects a script line, using only the script's text.
+//!
+//! The assignment's scripts contain stray lines, and allow no extra output. A script with only the
+//! assignment's commands therefore runs without its invalid lines. In an experiment, a skipped line
+//! could turn the result into its opposite, so any invalid line ends the run.
 
-use super::parse::{CLIENTS_MAX, Command, Experiment, SKIP_MAX, first_word};
+use super::parse::{CLIENTS_MAX, Command, Experiment, SKIP_MAX, first_word, is_number, words};
 use crate::cluster::MEMBERS_MAX;
 use crate::text::terminal::harmless;
+use crate::tools::local::driven::TEXT_BYTES_MAX;
 
 /// Each command with its arguments.
 const COMMANDS: [(&str, &str); 8] = [
     ("start", "SERVERS CLIENTS"),
     ("sendMessage", "CLIENT TEXT"),
-    ("crashServer", "SERVER"),
-    ("restartServer", "SERVER"),
+    ("crashServer", "SERVER..."),
+    ("restartServer", "SERVER..."),
     ("allClear", ""),
     ("timeBombLeader", "MESSAGES"),
     ("skipSlots", "SLOTS"),
@@ -33,20 +38,55 @@ const EXPERIMENTS: [(&str, &str); 10] = [
 /// The number of bytes of a line that a report quotes.
 const QUOTED_BYTES_MAX: usize = 60;
 
+/// The number of typing errors up to which a word counts as the name of an experiment's command.
+const TYPOS_MAX: usize = 2;
+
+/// A line that the master cannot execute.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The number of the line.
+    pub(crate) line: usize,
+    pub(crate) report: String,
+    /// Whether the run ends. Otherwise, the master ignores the line.
+    pub(crate) is_fatal: bool,
+}
+
 /// Checks the lines of a script in order.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     /// The numbers of servers and clients, after the first valid `start`.
     started: Option<(usize, usize)>,
     tracks_disks: bool,
+    /// Whether the script has used a command for experiments.
+    is_experiment: bool,
+    /// The number and the rejection of the first ignored line, in case such a command follows.
+    first_ignored: Option<(usize, String)>,
 }
 
 impl Checker {
-    /// Returns the report for the next line, if the master cannot execute it. Blank lines and
-    /// comments get no report.
-    pub(crate) fn check(&mut self, line: &[u8]) -> Option<String> {
-        let describe = if is_experiment(line) { rejection } else { report };
-        self.reason(line).map(|reason| describe(line, &reason))
+    /// Checks the line with this number. Blank lines and comments are no problem.
+    pub(crate) fn check(&mut self, number: usize, line: &[u8]) -> Option<Problem> {
+        self.is_experiment |= intended_experiment(line).is_some();
+        if let Some(reason) = self.reason(line) {
+            let rejection = rejection(line, &reason);
+            let is_fatal = is_never_ignored(line) || self.must_reject(number, &rejection);
+            let report = if is_fatal { rejection } else { report(line, &reason) };
+            return Some(Problem { line: number, report, is_fatal });
+        }
+        let (earlier, rejection) = self.first_ignored.take_if(|_| self.is_experiment)?;
+        let report = format!(
+            "{rejection}. Invalid lines are errors, because line {number} has a command for \
+             experiments"
+        );
+        Some(Problem { line: earlier, report, is_fatal: true })
+    }
+
+    /// Records an invalid line, and returns whether it ends the run.
+    pub(super) fn must_reject(&mut self, number: usize, rejection: &str) -> bool {
+        if !self.is_experiment {
+            self.first_ignored.get_or_insert_with(|| (number, rejection.to_owned()));
+        }
+        self.is_experiment
     }
 
     /// Whether a valid `trackDisks` was among the lines so far.
@@ -63,7 +103,7 @@ impl Checker {
             })
         };
         match (self.started, command) {
-            (None, Command::Start { nodes, .. }) if usize::from(nodes) > MEMBERS_MAX => {
+            (_, Command::Start { nodes, .. }) if usize::from(nodes) > MEMBERS_MAX => {
                 syntax_error(line)
             }
             (None, Command::Start { nodes, clients }) => {
@@ -77,11 +117,15 @@ impl Checker {
             (None, Command::Experiment(Experiment::PrintText(_))) => None,
             (None, _) => Some("no valid `start` command precedes this line".to_owned()),
             (Some(_), Command::Start { .. }) => Some("the cluster is already started".to_owned()),
+            (Some(_), Command::Send { text, .. }) if text.len() > TEXT_BYTES_MAX => Some(format!(
+                "cannot send a message of {} bytes: the limit is {TEXT_BYTES_MAX}",
+                text.len()
+            )),
             (Some((_, clients)), Command::Send { client, .. } | Command::Print(client)) => {
                 missing("client", client, clients)
             }
-            (Some((nodes, _)), Command::Crash(node) | Command::Restart(node)) => {
-                missing("server", node.into(), nodes)
+            (Some((nodes, _)), Command::Crash(listed) | Command::Restart(listed)) => {
+                listed.iter().find_map(|node| missing("server", node.0.into(), nodes))
             }
             (Some(_), Command::AllClear | Command::Bomb(_) | Command::Skip(_)) => None,
             (Some((nodes, clients)), Command::Experiment(experiment)) => match experiment {
@@ -94,6 +138,14 @@ impl Checker {
                     Some("this command requires `trackDisks` before `start`".to_owned())
                 }
                 Experiment::HealPartition | Experiment::PrintText(_) => None,
+                Experiment::Partition(side)
+                    if side.iter().map(|it| usize::from(it.0)).eq(0..nodes) =>
+                {
+                    Some(
+                        "the listed servers form one side, so it cannot have all of them"
+                            .to_owned(),
+                    )
+                }
                 Experiment::Fault(_, victims) | Experiment::Partition(victims) => {
                     victims.iter().find_map(|node| missing("server", node.0.into(), nodes))
                 }
@@ -102,9 +154,53 @@ impl Checker {
     }
 }
 
-/// Returns whether a line is meant as an [`Experiment`], even if the line is invalid.
-pub(super) fn is_experiment(line: &[u8]) -> bool {
-    EXPERIMENTS.iter().any(|(name, _)| first_word(line).eq_ignore_ascii_case(name.as_bytes()))
+/// Returns the entry of [`EXPERIMENTS`] that a line is meant as, even if the line is misspelled.
+fn intended_experiment(line: &[u8]) -> Option<&'static (&'static str, &'static str)> {
+    let first = first_word(line);
+    if first.starts_with(b"#") || COMMANDS.iter().any(|(name, _)| first == name.as_bytes()) {
+        return None;
+    }
+    let letters = |text: &[u8]| -> Vec<u8> {
+        text.iter().filter(|byte| byte.is_ascii_alphabetic()).map(u8::to_ascii_lowercase).collect()
+    };
+    let one_word = letters(first);
+    let two_words: Vec<u8> = words(line).take(2).flat_map(letters).collect();
+    // The closest name wins.
+    (0..=TYPOS_MAX).find_map(|typos| {
+        EXPERIMENTS.iter().find(|(name, _)| {
+            let name = letters(name.as_bytes());
+            two_words == name || is_within(typos, &one_word, &name)
+        })
+    })
+}
+
+/// Returns whether this number of insertions, deletions and replacements can make two words equal.
+fn is_within(edits: usize, one: &[u8], other: &[u8]) -> bool {
+    match (one, other) {
+        ([], rest) | (rest, []) => rest.len() <= edits,
+        ([a, one_rest @ ..], [b, other_rest @ ..]) if a == b => {
+            is_within(edits, one_rest, other_rest)
+        }
+        ([_, one_rest @ ..], [_, other_rest @ ..]) => {
+            let rests = [(one_rest, other_rest), (one_rest, other), (one, other_rest)];
+            edits > 0 && rests.into_iter().any(|(one, other)| is_within(edits - 1, one, other))
+        }
+    }
+}
+
+/// Returns whether an invalid line cannot be one of the assignment's stray lines: it is a `start`
+/// beyond the limits, or a list of servers.
+fn is_never_ignored(line: &[u8]) -> bool {
+    let has_two_numbers = words(line).skip(1).take_while(|word| is_number(word)).nth(1).is_some();
+    match first_word(line) {
+        b"start" => {
+            let is_within_limits = matches!(Command::parse(line),
+                Some(Command::Start { nodes, .. }) if usize::from(nodes) <= MEMBERS_MAX);
+            has_two_numbers && !is_within_limits
+        }
+        b"crashServer" | b"restartServer" => has_two_numbers,
+        _ => false,
+    }
 }
 
 /// Formats the message that `line` is ignored for `reason`.
@@ -132,6 +228,7 @@ fn syntax_error(line: &[u8]) -> Option<String> {
     }
     let mut commands = COMMANDS.iter().chain(&EXPERIMENTS);
     let known = commands.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    let known = known.or_else(|| intended_experiment(line));
     Some(match known {
         None => "unknown command; see docs/master.md".to_owned(),
         Some((name, _)) if word != name.as_bytes() => {
@@ -157,7 +254,7 @@ mod tests {
     /// Fails if the reason names a highest ID although there are no clients.
     #[test]
     fn a_script_without_clients_has_no_highest_id() {
-        let mut checker = Checker { started: Some((3, 0)), tracks_disks: false };
+        let mut checker = Checker { started: Some((3, 0)), ..Checker::default() };
         let reason = checker.reason(b"printChatLog 0");
         assert_eq!(reason.as_deref(), Some("there is no client 0; the script started no clients"));
     }
@@ -184,10 +281,10 @@ mod tests {
             (" \r\n", ""),
             ("# a comment", ""),
             ("\u{a0}\u{a0}# a comment", ""),
-            ("crashServer\u{a0}x", "expected `crashServer SERVER`"),
+            ("crashServer\u{a0}x", "expected `crashServer SERVER...`"),
             ("start 3 2", "already started"),
-            ("crashserver 0\n", "ignoring \"crashserver 0\": unknown command; did you mean"),
-            ("kill\x1b 0", "ignoring \"kill\\u{1b} 0\": unknown command; see"),
+            ("crashserver 0\n", "\"crashserver 0\": unknown command; did you mean"),
+            ("kill\x1b 0", "\"kill\\u{1b} 0\": unknown command; see"),
             ("crashServer 2", ""),
             ("restartServer 3", "there is no server 3; the highest server ID is 2"),
             ("sendMessage 1 hello", ""),
@@ -197,7 +294,8 @@ mod tests {
         ];
         let mut checker = Checker::default();
         for (line, expected) in script {
-            let report = checker.check(line.as_bytes()).unwrap_or_default();
+            let reason = checker.reason(line.as_bytes());
+            let report = reason.map(|it| rejection(line.as_bytes(), &it)).unwrap_or_default();
             assert_eq!(report.is_empty(), expected.is_empty(), "{line}: {report}");
             assert!(report.contains(expected), "{line}: {report}");
         }

@@ -30,11 +30,12 @@ pub(crate) use room::Error;
 pub(crate) use streams::{Script, stdout_closed};
 
 use crate::storage::wal::CommitMode;
-use crate::text::{Cause, Unreadable};
+use crate::text::{Cause, ReadError, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 use crate::tools::local::journal::Journal;
 use crate::tools::local::power::Disks;
 use crate::tools::signals::stop_signal;
+use ignored::Problem;
 use parse::{Command, Experiment};
 use recorder::Recorder;
 use room::{Awaited, Outcome, Room};
@@ -71,8 +72,8 @@ pub struct Options {
 /// # Errors
 ///
 /// If the cluster cannot be started, a server or a client exits unexpectedly, a message is
-/// rejected, an experiment is impossible, or the commands are not text (a system error of the kind
-/// `InvalidData`).
+/// rejected, a line must not be ignored, the script cannot be read, or the commands are not text (a
+/// system error of the kind `InvalidData`).
 pub(crate) async fn run(
     options: &Options,
     script: Script,
@@ -143,14 +144,23 @@ impl Master<'_> {
         while let Some((number, line)) = lines.recv().await {
             match line {
                 Ok(line) => self.execute_and_report(number, &line).await?,
-                Err(Unreadable { line, cause: cause @ Cause::TooLong(_) }) => {
+                Err(ReadError::Line(Unreadable { line, cause: cause @ Cause::TooLong(_) })) => {
+                    if self.checker.must_reject(line, &cause.to_string()) {
+                        return Err(self.rejection(line, &cause.to_string()));
+                    }
                     streams::report(
                         &self.script_name,
                         line,
                         &format!("{cause}; skipping this line"),
                     );
                 }
-                Err(unreadable) => return Err(no_text(&self.script_name, unreadable)),
+                Err(ReadError::Line(unreadable)) => {
+                    return Err(no_text(&self.script_name, unreadable));
+                }
+                Err(ReadError::Input(error)) => {
+                    let why = format!("cannot read {}: {error}", self.script_name);
+                    return Err(Error::System(io::Error::other(why)));
+                }
             }
         }
         match &mut self.room {
@@ -187,27 +197,22 @@ impl Master<'_> {
             ));
         }
         done.map_err(|error| match error {
-            Error::Stuck(reason) => Error::Script(format!(
-                "{script}: line {number}: {}",
-                ignored::rejection(line, &reason)
-            )),
+            Error::Stuck(reason) => self.rejection(number, &ignored::rejection(line, &reason)),
             error => error,
         })
     }
 
+    fn rejection(&self, line: usize, report: &str) -> Error {
+        Error::Script(format!("{}: line {line}: {report}", self.script_name))
+    }
+
     async fn execute(&mut self, number: usize, line: &[u8]) -> Result<(), Error> {
         let command = Command::parse(line);
-        let mut report = self.checker.check(line);
-        let mut is_reported = self.is_verbose;
+        let mut problem = self.checker.check(number, line);
+        let is_too_long =
+            matches!(&command, Some(Command::Send { text, .. }) if text.len() > TEXT_BYTES_MAX);
         match (&mut self.room, &command) {
-            (_, Some(Command::Send { text, .. })) if text.len() > TEXT_BYTES_MAX => {
-                let bytes = text.len();
-                let most = TEXT_BYTES_MAX;
-                report =
-                    Some(format!("cannot send a message of {bytes} bytes: the limit is {most}"));
-                is_reported = true;
-            }
-            (Some(room), Some(command)) if report.is_none() => room.prepare(command).await?,
+            (Some(room), Some(command)) if problem.is_none() => room.prepare(command).await?,
             // A zero byte here means a binary file. Only messages may hold zero bytes.
             (None, None) if line.contains(&0) => {
                 return Err(no_text(
@@ -219,37 +224,31 @@ impl Master<'_> {
             (_, Some(_) | None) => (),
         }
         // A blank line or a comment.
-        if command.is_none() && report.is_none() {
+        if command.is_none() && problem.is_none() {
             return Ok(());
         }
         if let Some(recorder) = &mut self.recorder {
             recorder.begin_step(self.room.as_mut(), number, line);
         }
-        let mut is_fatal = ignored::is_experiment(line);
-        if report.is_none()
+        if problem.is_none()
             && let Some(command) = command
         {
-            match self.apply(command).await? {
-                Outcome::Ignored(reason) => report = Some(ignored::report(line, reason)),
-                Outcome::Impossible(reason) => {
-                    report = Some(ignored::rejection(line, &reason));
-                    is_fatal = true;
-                }
-                Outcome::Done | Outcome::Ordered(_) | Outcome::Printed(_) => (),
-            }
+            let (report, is_fatal) = match self.apply(command).await? {
+                Outcome::Ignored(reason) => (ignored::report(line, reason), false),
+                Outcome::Impossible(reason) => (ignored::rejection(line, &reason), true),
+                Outcome::Done | Outcome::Ordered(_) | Outcome::Printed(_) => return Ok(()),
+            };
+            problem = Some(Problem { line: number, report, is_fatal });
         }
-        let Some(report) = report else { return Ok(()) };
-        if is_fatal {
-            if let Some(recorder) = &mut self.recorder {
-                recorder.describe(format!("Error: {report}"));
-            }
-            return Err(Error::Script(format!("{}: line {number}: {report}", self.script_name)));
-        }
+        let Some(Problem { line, report, is_fatal }) = problem else { return Ok(()) };
         if let Some(recorder) = &mut self.recorder {
-            recorder.describe(format!("Warning: {report}"));
+            recorder.describe(format!("{}: {report}", if is_fatal { "Error" } else { "Warning" }));
         }
-        if is_reported {
-            streams::report(&self.script_name, number, &report);
+        if is_fatal {
+            return Err(self.rejection(line, &report));
+        }
+        if self.is_verbose || is_too_long {
+            streams::report(&self.script_name, line, &report);
         }
         Ok(())
     }

@@ -2,8 +2,8 @@
 //!
 //! The parser is lenient: lines may have trailing whitespace, the last newline may be missing, and
 //! messages need not be UTF-8. Any Unicode blank separates words, because scripts are pasted from
-//! web pages. The module [`text`](crate::text) handles the encoding of the whole script. A line
-//! that is not a command is ignored without an error, unless it names an [`Experiment`].
+//! web pages. The module [`text`](crate::text) handles the encoding of the whole script, and
+//! `ignored` decides whether a line that is not a command ends the run.
 
 use std::collections::BTreeSet;
 
@@ -26,10 +26,10 @@ pub enum Command {
         /// The message: any bytes, possibly none.
         text: Vec<u8>,
     },
-    /// Kill a node.
-    Crash(u16),
-    /// Restart a dead node.
-    Restart(u16),
+    /// Kill these nodes at once.
+    Crash(Vec<NodeId>),
+    /// Restart these dead nodes, one after the other.
+    Restart(Vec<NodeId>),
     /// Wait until the system is idle.
     AllClear,
     /// Have the leader kill itself after this number of messages.
@@ -98,8 +98,8 @@ impl Command {
                 let client = words.index()?;
                 Some(Command::Send { client, text: words.rest().to_vec() })
             }
-            b"crashServer" => words.number()?.try_into().ok().map(Command::Crash),
-            b"restartServer" => words.number()?.try_into().ok().map(Command::Restart),
+            b"crashServer" => words.leading_nodes().map(Command::Crash),
+            b"restartServer" => words.leading_nodes().map(Command::Restart),
             b"allClear" => Some(Command::AllClear),
             b"timeBombLeader" => words.number().map(Command::Bomb),
             b"skipSlots" => words.number().filter(|count| *count <= SKIP_MAX).map(Command::Skip),
@@ -139,6 +139,17 @@ pub(super) fn first_word(line: &[u8]) -> &[u8] {
     Words(line).word()
 }
 
+/// Iterates over the words of a line.
+pub(super) fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = Words(line);
+    std::iter::repeat_with(move || rest.word()).take_while(|word| !word.is_empty())
+}
+
+/// Returns whether a word consists of digits, however large its value is.
+pub(super) fn is_number(word: &[u8]) -> bool {
+    !word.is_empty() && word.iter().all(u8::is_ascii_digit)
+}
+
 /// Returns the length in bytes of the blank with which a text begins, if it begins with one.
 fn leading_blank(text: &[u8]) -> Option<usize> {
     /// The no-break space of Windows-1252 and ISO 8859, which begins no character of UTF-8.
@@ -171,8 +182,16 @@ impl<'l> Words<'l> {
     /// Takes the next word and returns it as a number. Only digits are allowed.
     fn number(&mut self) -> Option<u64> {
         let word = self.word();
-        let is_number = !word.is_empty() && word.iter().all(u8::is_ascii_digit);
-        std::str::from_utf8(word).ok().filter(|_| is_number)?.parse().ok()
+        std::str::from_utf8(word).ok().filter(|_| is_number(word))?.parse().ok()
+    }
+
+    /// Takes at least one node ID, up to the first word that is not a number.
+    fn leading_nodes(&mut self) -> Option<Vec<NodeId>> {
+        let mut nodes = Vec::new();
+        while is_number(first_word(self.0)) {
+            nodes.push(NodeId(self.number()?.try_into().ok()?));
+        }
+        (!nodes.is_empty()).then_some(nodes)
     }
 
     /// Takes all words up to the end of the line or a comment. Each must be a number.
@@ -204,11 +223,12 @@ mod tests {
 
     #[test]
     fn every_command_is_known() {
-        let cases: [(&[u8], Command); 9] = [
+        let cases: [(&[u8], Command); 10] = [
             (b"start 5 3", Command::Start { nodes: 5, clients: 3 }),
             (b"start 1 0", Command::Start { nodes: 1, clients: 0 }),
-            (b"crashServer 4", Command::Crash(4)),
-            (b"restartServer 0", Command::Restart(0)),
+            (b"crashServer 4", Command::Crash(vec![NodeId(4)])),
+            (b"crashServer 2 1 but not 0", Command::Crash(vec![NodeId(2), NodeId(1)])),
+            (b"restartServer 0", Command::Restart(vec![NodeId(0)])),
             (b"allClear", Command::AllClear),
             (b"timeBombLeader 0", Command::Bomb(0)),
             (b"skipSlots 3", Command::Skip(3)),

@@ -68,8 +68,8 @@ impl<'j> Recorder<'j> {
             (Command::Send { client, text }, Outcome::Done) => {
                 self.journal.record_message(*client, text);
             }
-            (Command::Crash(node), Outcome::Done) => {
-                expect_kill(NodeId(*node), Cause::Crash { step });
+            (Command::Crash(nodes), Outcome::Done) => {
+                nodes.iter().for_each(|node| expect_kill(*node, Cause::Crash { step }));
             }
             (Command::Experiment(Experiment::Fault(DiskFault::CutPower, nodes)), Outcome::Done) => {
                 nodes.iter().for_each(|node| expect_kill(*node, Cause::PowerCut { step }));
@@ -154,9 +154,10 @@ pub(super) fn intent(command: &Command) -> String {
         Command::Send { client, .. } => {
             format!("Client {client} sends a chat message, and retries until a leader responds.")
         }
-        Command::Crash(node) => format!("The script kills node {node}."),
-        Command::Restart(node) => {
-            format!("The script restarts node {node} with its existing data.")
+        Command::Crash(nodes) => format!("The script kills {}.", named(nodes)),
+        Command::Restart(nodes) => {
+            let owner = if nodes.len() == 1 { "its" } else { "their" };
+            format!("The script restarts {} with {owner} existing data.", named(nodes))
         }
         Command::AllClear => {
             "The script waits until the cluster has committed as many pending messages as it can. \
@@ -179,9 +180,7 @@ fn experiment_intent(experiment: &Experiment) -> String {
         }
         Experiment::TrackDisks => "The script tracks which data each node has fsynced.".to_owned(),
         Experiment::Partition(nodes) => {
-            let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
-            let noun = if ids.len() == 1 { "node" } else { "nodes" };
-            format!("A partition separates {noun} {} from the other nodes.", ids.join(", "))
+            format!("A partition separates {} from the other nodes.", named(nodes))
         }
         Experiment::HealPartition => "The script reconnects all nodes.".to_owned(),
         Experiment::PrintText(text) => {
@@ -198,6 +197,11 @@ fn experiment_intent(experiment: &Experiment) -> String {
             nodes.iter().map(effect).collect::<Vec<_>>().join(" ")
         }
     }
+}
+
+fn named(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
+    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }
 
 fn bomb(leader: &str, fuse: u64) -> String {

@@ -49,6 +49,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 /// The reason why an order to the leader is ignored.
 const NO_LEADER: &str = "there is no leader";
 
+/// The reason why a server with a stalled disk can be neither restarted nor printed.
+const STALLED: &str = "the server's disk is stalled; run `cutPower` first";
+
 /// The number of bytes of a printed log that [`Outcome::Printed`] keeps.
 const PRINTED_BYTES_MAX: usize = 64 << 10;
 
@@ -191,20 +194,8 @@ impl Room {
                 return Ok(impossible("the client is down"));
             }
             Command::Send { client, text } => self.send(client, text).await?,
-            Command::Crash(node) if !self.cluster.is_alive(NodeId(node)) => {
-                return Ok(Outcome::Ignored("the server is already down"));
-            }
-            Command::Crash(node) => {
-                self.doomed.insert(NodeId(node));
-                self.cluster.kill(NodeId(node));
-            }
-            Command::Restart(node) if self.is_stalled(NodeId(node)) => {
-                return Ok(impossible("the server's disk is stalled; `cutPower` ends the stall"));
-            }
-            Command::Restart(node) if self.cluster.is_alive(NodeId(node)) => {
-                return Ok(Outcome::Ignored("the server is already running"));
-            }
-            Command::Restart(node) => self.restart(NodeId(node)).await?,
+            Command::Crash(nodes) => return self.crash(nodes).await,
+            Command::Restart(nodes) => return self.restart_all(nodes).await,
             Command::AllClear => self.all_clear().await?,
             Command::Bomb(fuse) => return self.bomb(fuse).await,
             Command::Skip(count) => return self.skip(count).await,
@@ -243,7 +234,7 @@ impl Room {
             }
             Experiment::Fault(fault, nodes) => {
                 if fault == DiskFault::CutPower {
-                    self.doomed.extend(&nodes);
+                    self.doom(&nodes).await?;
                 }
                 let disks = self.disks.as_mut().expect("the checker requires `trackDisks`");
                 disks.inject(&mut self.cluster, fault, &nodes).map_err(Error::System)?;
@@ -275,6 +266,44 @@ impl Room {
         self.leadership.record_message(text.len());
         self.awaited.send_replace(Awaited::Client(client));
         driven.send(Bytes::from(text)).await.map_err(|_| self.client_failure(client))
+    }
+
+    async fn crash(&mut self, mut nodes: Vec<NodeId>) -> Result<Outcome, Error> {
+        nodes.retain(|node| self.cluster.is_alive(*node));
+        if nodes.is_empty() {
+            return Ok(Outcome::Ignored("the server is already down"));
+        }
+        self.doom(&nodes).await?;
+        self.cluster.kill_all(&nodes);
+        Ok(Outcome::Done)
+    }
+
+    /// Prepares for the simultaneous death of these servers.
+    async fn doom(&mut self, nodes: &[NodeId]) -> Result<(), Error> {
+        self.doomed.extend(nodes);
+        // Signals arrive one by one, and a successor could campaign among the later victims.
+        if nodes.len() > 1 {
+            self.give_turn(None).await?;
+        }
+        Ok(())
+    }
+
+    async fn restart_all(&mut self, mut nodes: Vec<NodeId>) -> Result<Outcome, Error> {
+        if nodes.iter().any(|node| self.is_stalled(*node)) {
+            return Ok(impossible(STALLED));
+        }
+        let mut listed = BTreeSet::new();
+        nodes.retain(|node| listed.insert(*node) && !self.cluster.is_alive(*node));
+        let Some((first, others)) = nodes.split_first() else {
+            return Ok(Outcome::Ignored("the server is already running"));
+        };
+        self.restart(*first).await?;
+        for node in others {
+            // The last restart may have restored a majority, whose work this one must not race.
+            self.prepare(&Command::Restart(vec![*node])).await?;
+            self.restart(*node).await?;
+        }
+        Ok(Outcome::Done)
     }
 
     async fn restart(&mut self, node: NodeId) -> Result<(), Error> {
@@ -332,6 +361,10 @@ impl Room {
     }
 
     fn print_disk(&mut self, node: NodeId) -> Result<Outcome, Error> {
+        // Timing decides how much the server has written before its first fsync hung.
+        if self.is_stalled(node) {
+            return Ok(impossible(STALLED));
+        }
         if self.cluster.is_alive(node) {
             return Ok(impossible("the server is running; crash it first"));
         }

@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::mpsc;
 
 use crate::text::terminal::harmless;
-use crate::text::{ReadError, Reader, Unreadable};
+use crate::text::{ReadError, Reader};
 use crate::threads;
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 
@@ -23,7 +23,7 @@ const LINE_BYTES_MAX: usize = TEXT_BYTES_MAX + 1024;
 /// Interval between checks whether standard output still has a reader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) type InputLine = (usize, Result<Vec<u8>, Unreadable>);
+pub(super) type InputLine = (usize, Result<Vec<u8>, ReadError>);
 
 /// The source of the master's commands.
 pub(crate) struct Script {
@@ -34,17 +34,34 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn stdin() -> Script {
-        Script { name: "standard input".to_owned(), input: Box::new(io::stdin()) }
+        Script { name: "standard input".to_owned(), input: Box::new(WaitingInput(io::stdin())) }
     }
 
     /// Opens a file or a pipe.
     pub(crate) fn open(path: &Path) -> io::Result<Script> {
         let name = harmless(path.as_os_str().as_encoded_bytes());
-        Ok(Script { name, input: Box::new(File::open(path)?) })
+        Ok(Script { name, input: Box::new(WaitingInput(File::open(path)?)) })
     }
 }
 
-/// Returns the lines of a script until the input ends.
+/// An input whose reads wait for data, even if a different program has made it non-blocking.
+struct WaitingInput<R>(R);
+
+impl<R: Read + AsFd> Read for WaitingInput<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.0.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    let mut input = [PollFd::new(&self.0, PollFlags::IN)];
+                    rustix::io::retry_on_intr(|| poll(&mut input, None))?;
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+/// Returns the lines of a script until the input ends or fails.
 ///
 /// A separate thread reads the lines, because only a blocking read works for a terminal, a pipe and
 /// a file alike. The thread is never joined.
@@ -57,13 +74,7 @@ pub(super) fn lines(input: Box<dyn Read + Send>) -> io::Result<mpsc::Receiver<In
     let read = move || {
         let mut lines = Reader::new(input, LINE_BYTES_MAX);
         while let Some(line) = lines.next() {
-            let line = match line {
-                Ok(line) => (lines.last_line(), Ok(line)),
-                Err(ReadError::Line(unreadable)) => (unreadable.line, Err(unreadable)),
-                // A read error ends the input. Earlier lines are still executed.
-                Err(ReadError::Input(_)) => return,
-            };
-            if sender.blocking_send(line).is_err() {
+            if sender.blocking_send((lines.last_line(), line)).is_err() {
                 return;
             }
         }

@@ -192,7 +192,8 @@ fn probe_disks(cases: &[Case]) -> Result<Option<String>, Failure> {
 impl Case {
     fn tracks_disks(&self) -> bool {
         let mut checker = Checker::default();
-        self.input.split(|byte| *byte == b'\n').for_each(|line| drop(checker.check(line)));
+        let lines = (1..).zip(self.input.split(|byte| *byte == b'\n'));
+        lines.for_each(|(number, line)| drop(checker.check(number, line)));
         checker.tracks_disks()
     }
 }
@@ -326,7 +327,8 @@ fn subfolder(dir: &Path, name: &str) -> Option<PathBuf> {
 fn warnings(script: &[u8]) -> Vec<String> {
     let mut checker = Checker::default();
     let lines = (1..).zip(script.split(|byte| *byte == b'\n'));
-    lines.filter_map(|(at, line)| Some(format!("line {at}: {}", checker.check(line)?))).collect()
+    let problems = lines.filter_map(|(number, line)| checker.check(number, line));
+    problems.map(|problem| format!("line {}: {}", problem.line, problem.report)).collect()
 }
 
 /// Whether a file has this extension, ignoring case.

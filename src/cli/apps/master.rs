@@ -25,10 +25,11 @@ use crate::tools::signals;
 /// contains only the lines of printText, and those of printChatLog and printDisk, which have the
 /// form `SLOT SENDER: text`. A busy machine makes a run slower, but does not change its output.
 ///
-/// Unknown and invalid commands are ignored. On a terminal, or with `--log info`, each ignored line
-/// is reported on standard error with the reason. A message that is too long is always reported,
-/// and skipped. The commands for experiments are never ignored: if one cannot be
-/// executed, the master exits with status 64, or with 69 if this system does not support it.
+/// In a script that uses a command for experiments, any invalid line ends the run with status 64.
+/// The status is 69 if this system does not support the command. In other scripts, invalid lines
+/// are ignored, except for a misspelled command for experiments, a `start` beyond the limits, and
+/// a list with an unknown server. On a terminal, or with `--log info`, each ignored line is
+/// reported on standard error with the reason. A message that is too long is always reported.
 ///
 /// If a server exits without the script asking for it, or the cluster rejects a message, the master
 /// reports the cause on standard error and exits with a nonzero status.
@@ -39,15 +40,15 @@ use crate::tools::signals;
 Commands:
   start N C             start N servers and C clients, numbered from 0, and wait until ready
   sendMessage I text..  client I sends the text
-  crashServer I         kill server I (SIGKILL)
-  restartServer I       restart server I with its existing data
+  crashServer I..       kill these servers at once (SIGKILL)
+  restartServer I..     restart these servers with their existing data, one after the other
   allClear              wait until every message that can be decided has been delivered
   timeBombLeader N      make the leader crash after it sends N more Prepare or Accept messages
   skipSlots N           make the leader leave the next N slots empty
   printChatLog I        print the messages that client I has received
 
 Commands for experiments:
-  partition I..         disconnect these servers from all others; clients still reach every server
+  partition I..         split the servers into two sides, these and the others; clients reach both
   healPartition         reconnect all servers
   printText text..      print the text
   printDisk I           print the messages on the disk of the crashed server I, voted or decided

@@ -53,6 +53,11 @@ fn impossible() -> Result<(), Failed> {
         ("start 1 1\ncrashClient 0\n", "printChatLog 0", "the client is down"),
         (stalled, "ignoreFsync 0", "a stalled disk"),
         (&format!("{stalled}crashServer 0\n"), "restartServer 0", "disk is stalled"),
+        (&format!("{stalled}crashServer 0\n"), "printDisk 0", "run `cutPower` first"),
+        ("trackDisks\nstart 1 0\n", "crashServer 1", "there is no server 1"),
+        ("start 1 0\n", "partion 0", "did you mean `partition`"),
+        ("start 2 0\n", "partition 0 1", "cannot have all of them"),
+        ("", "start 64 1", "1 to 63 servers"),
     ];
     for (before, line, reason) in cases {
         let data = data()?;

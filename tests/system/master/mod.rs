@@ -5,6 +5,7 @@ mod commit;
 mod experiments;
 mod failures;
 mod grade;
+mod input;
 mod partitions;
 mod process;
 mod random_scripts;
@@ -21,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         experiments::tests(),
         failures::tests(),
         grade::tests(),
+        input::tests(),
         partitions::tests(),
         process::tests(),
         random_scripts::tests(),

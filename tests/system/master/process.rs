@@ -356,8 +356,9 @@ fn too_long() -> Result<(), Failed> {
     assert_eq!(output, format!("0 0: {}\n1 0: short\n", "x".repeat(most)));
     let errors = String::from_utf8_lossy(&finished.errors);
     let lines: Vec<_> = errors.lines().collect();
-    let bytes = format!("line 3: cannot send a message of {} bytes: the limit is {most}", most + 1);
+    let bytes = format!("cannot send a message of {} bytes: the limit is {most}", most + 1);
     assert!(lines.len() == 2 && lines[0].contains(&bytes), "{errors}");
+    assert!(lines[0].contains("line 3: ignoring"), "{errors}");
     assert!(lines[1].contains("line 4: longer than"), "{errors}");
     assert!(finished.status.success(), "{}", finished.status);
     Ok(())

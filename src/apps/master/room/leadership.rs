@@ -155,7 +155,7 @@ impl Room {
         if turn == self.leadership.turn { Ok(()) } else { self.give_turn(turn).await }
     }
 
-    async fn give_turn(&mut self, turn: Option<(NodeId, Turn)>) -> Result<(), Error> {
+    pub(super) async fn give_turn(&mut self, turn: Option<(NodeId, Turn)>) -> Result<(), Error> {
         let before = std::mem::replace(&mut self.leadership.turn, turn.clone());
         if let Some((holder, _)) = before
             && turn.as_ref().is_none_or(|(next, _)| *next != holder)
