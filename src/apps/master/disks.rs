@@ -1,12 +1,13 @@
 //! The servers' disks in an experiment: injects their faults, and reads them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
 use super::parse::DiskFault;
 use crate::paxos::{NodeId, Slot};
 use crate::services::chat::Message;
+use crate::storage::wal::Contents;
 use crate::tools::local::power::Disks;
 use crate::tools::local::{LocalCluster, process};
 
@@ -86,9 +87,29 @@ pub(super) fn read_messages(program: &Path, store: &Path) -> Result<Vec<u8>, Str
     Ok(lines)
 }
 
-/// Like [`read_messages`], but returns only the decided messages.
-pub(super) fn read_decided(program: &Path, store: &Path) -> Result<Vec<(Slot, Message)>, String> {
-    inspect(program, store, "--entries")
+/// The slots that a server knows to be decided.
+#[derive(Debug, Default)]
+pub(super) struct DecidedLog {
+    pub(super) messages: BTreeMap<Slot, Message>,
+    /// All slots below this one are decided. Those without a message hold a no-op.
+    pub(super) end: Slot,
+}
+
+impl DecidedLog {
+    /// Returns the first slot that both logs have decided, with different values.
+    pub(super) fn first_conflict(&self, other: &DecidedLog) -> Option<Slot> {
+        let end = self.end.min(other.end);
+        let slots = self.messages.range(..end).chain(other.messages.range(..end));
+        let differs = |slot: &Slot| self.messages.get(slot) != other.messages.get(slot);
+        slots.map(|(slot, _)| *slot).filter(differs).min()
+    }
+}
+
+/// Returns the decided slots in the store of a dead server, unless the store is unreadable.
+pub(super) fn read_decided(program: &Path, store: &Path) -> Option<DecidedLog> {
+    let end = Contents::read(store).ok()?.state().known();
+    let messages = inspect(program, store, "--entries").ok()?.into_iter().collect();
+    Some(DecidedLog { messages, end })
 }
 
 fn inspect(program: &Path, store: &Path, flag: &str) -> Result<Vec<(Slot, Message)>, String> {

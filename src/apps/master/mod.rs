@@ -164,7 +164,7 @@ impl Master<'_> {
             }
         }
         match &mut self.room {
-            Some(room) => room.check_processes().await,
+            Some(room) => room.finish().await,
             None => Ok(()),
         }
     }

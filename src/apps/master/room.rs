@@ -109,14 +109,14 @@ pub(crate) enum Error {
     /// The servers are in a state that the script does not explain.
     #[error("{0}")]
     Servers(String),
-    /// A server has stopped after lost data had let the cluster decide this slot twice.
+    /// Lost data has let the cluster decide this slot twice.
     #[error(
-        "server {} stopped because the servers decided two different values in slot {}, after a \
-         disk had ignored fsync and lost data. To see both values, run the script with --keep, and \
-         pass the stores to `{} audit`",
-        .0.0, .1.0, crate::text::shell::program()
+        "the servers decided two different values in slot {}, after a disk had ignored fsync and \
+         lost data. To see both values, run the script with --keep, and pass the stores to \
+         `{} audit`",
+        .0.0, crate::text::shell::program()
     )]
-    Forked(NodeId, Slot),
+    Forked(Slot),
     /// `trackDisks` has failed.
     #[error(transparent)]
     Disks(SetupError),

@@ -25,6 +25,7 @@ pub(super) fn tests() -> Vec<Trial> {
         need::test(&name("a_client_that_outlives_lost_data_is_reported"), &[seccomp], outlived),
         need::test(&name("a_refusal_is_reported_on_request"), &[seccomp], reported_refusal),
         need::test(&name("two_values_in_one_slot_are_an_error"), &[seccomp], forked),
+        need::test(&name("an_unnoticed_second_value_is_an_error"), &[seccomp], unnoticed_fork),
         need::test(&name("all_clear_returns_with_a_server_ahead"), &[seccomp], server_ahead),
         need::test(&name("grade_skips_only_what_cannot_run"), &[seccomp, gcc], unsupported),
     ]
@@ -139,6 +140,27 @@ fn forked() -> Result<(), Failed> {
         let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?;
         let texts = ["two different values in slot 1", "--keep", "audit"];
         check_failure(&finished, exit::UNAVAILABLE, &texts);
+    }
+    Ok(())
+}
+
+/// Server 2 stays down with the lost message, so no server can notice the second value. Fails if
+/// `allClear` or the end of the script overlooks that value, or overlooks it if it is a no-op.
+fn unnoticed_fork() -> Result<(), Failed> {
+    let endings = [
+        "restartClient 0\nsendMessage 0 c\nallClear\nprintText late",
+        "restartClient 0\nsendMessage 0 c",
+        "skipSlots 1\nallClear\nprintText late",
+    ];
+    for ending in endings {
+        let script = format!(
+            "{TRACKED}ignoreFsync 0 1\nsendMessage 0 b\ncrashClient 0\ncutPower 0 1 2\n\
+             restartServer 0 1\n{ending}"
+        );
+        let data = data()?;
+        let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?;
+        check_failure(&finished, exit::UNAVAILABLE, &["two different values in slot 1"]);
+        assert_eq!(finished.output, b"");
     }
     Ok(())
 }

@@ -1,18 +1,19 @@
 //! Checks that servers and clients die only of the faults that the script has injected.
 //!
 //! Any other exit ends the run with an error, because the output could lack messages. A client
-//! exits when one of its messages is rejected.
+//! exits when one of its messages is rejected. After a disk has lost data, the run also ends if two
+//! servers have decided different values in one slot, whether or not the servers notice.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 
 use rustix::process::Signal;
 
-use super::{Error, Room};
-use crate::apps::master::disks;
-use crate::paxos::{NodeId, Slot};
+use super::{Error, Goal, Room};
+use crate::apps::master::disks::{self, DecidedLog};
+use crate::paxos::NodeId;
 use crate::services::chat::Message;
-use crate::tools::local::Pause;
+use crate::tools::local::LocalCluster;
 
 impl Room {
     /// Returns whether a server has exited because its disk has lost fsynced data.
@@ -25,8 +26,21 @@ impl Room {
         std::mem::take(&mut self.new_refusers)
     }
 
+    /// Runs the checks at the end of the script.
+    pub(in crate::apps::master) async fn finish(&mut self) -> Result<(), Error> {
+        if self.has_lost_data() {
+            // The last message may yet be decided in a slot that has a value.
+            match self.settle(Goal::Quiet).await {
+                // No command waits for the messages that the cluster does not accept.
+                Ok(()) | Err(Error::Stuck(_)) => self.check_decisions().await?,
+                Err(error) => return Err(error),
+            }
+        }
+        self.check_processes().await
+    }
+
     /// Fails if a server or a client has exited although the script did not ask for it.
-    pub(in crate::apps::master) async fn check_processes(&mut self) -> Result<(), Error> {
+    pub(super) async fn check_processes(&mut self) -> Result<(), Error> {
         self.check_servers().await?;
         let mut running = self.running_clients().into_iter();
         match running.find(|client| !self.clients[*client].process().is_alive()) {
@@ -47,11 +61,7 @@ impl Room {
                 continue;
             }
             // A fork has the same exit status as lost votes, so only the logs can show it.
-            if self.has_lost_data()
-                && let Some(slot) = self.find_conflict(node).await
-            {
-                return Err(Error::Forked(node, slot));
-            }
+            self.check_decisions().await?;
             if !self.has_refused(node) {
                 return Err(self.cluster.failure_of(node).into());
             }
@@ -61,46 +71,30 @@ impl Room {
         Ok(())
     }
 
-    /// Returns a slot in which this server and a different one have decided different values.
-    pub(super) async fn find_conflict(&mut self, node: NodeId) -> Option<Slot> {
-        let own = self.decided_messages(node).await?;
-        for other in self.servers().filter(|other| *other != node) {
-            let theirs = self.decided_messages(other).await.unwrap_or_default();
-            // If the slots differ, one server has a no-op in the earlier slot.
-            if let Some((own, theirs)) = own.iter().zip(&theirs).find(|(own, theirs)| own != theirs)
-            {
-                return Some(own.0.min(theirs.0));
-            }
+    /// Fails if lost data has let two servers decide different values in one slot.
+    pub(super) async fn check_decisions(&mut self) -> Result<(), Error> {
+        if !self.has_lost_data() {
+            return Ok(());
         }
-        None
+        let mut logs: Vec<DecidedLog> = Vec::new();
+        for node in self.servers() {
+            let Some(log) = self.decided_log(node).await? else { continue };
+            if let Some(slot) = logs.iter().filter_map(|other| other.first_conflict(&log)).min() {
+                return Err(Error::Forked(slot));
+            }
+            logs.push(log);
+        }
+        Ok(())
     }
 
-    /// Reads a server's log from the server itself, or from its store once it has exited.
-    async fn decided_messages(&mut self, node: NodeId) -> Option<Vec<(Slot, Message)>> {
-        while self.cluster.is_alive(node) {
-            if self.is_stalled(node) {
-                return None;
-            }
-            if let Some(messages) = self.download_messages(node).await {
-                return Some(messages);
-            }
-            Pause::default().wait().await;
+    /// Reads a server's log from the server itself, or from its store once it has exited. Returns
+    /// `None` if the server has stalled for good, or its store is unreadable.
+    async fn decided_log(&mut self, node: NodeId) -> Result<Option<DecidedLog>, Error> {
+        let log = self.ask(node, async |cluster| download_log(cluster, node).await).await?;
+        if log.is_some() || self.cluster.is_alive(node) {
+            return Ok(log);
         }
-        disks::read_decided(&self.program, &self.cluster.store(node)).ok()
-    }
-
-    async fn download_messages(&mut self, node: NodeId) -> Option<Vec<(Slot, Message)>> {
-        let mut probe = self.cluster.connect(node).await?;
-        let applied = probe.status().await.ok()?.applied;
-        let mut messages = Vec::new();
-        let mut next = Slot(0);
-        while next < applied {
-            let page = probe.page(next).await.ok()?;
-            let entries = page.entries.iter();
-            messages.extend(entries.filter_map(|it| Some((it.slot, Message::decode(&it.body)?))));
-            next = page.next;
-        }
-        Some(messages)
+        Ok(disks::read_decided(&self.program, &self.cluster.store(node)))
     }
 
     /// Returns the error for a client that has exited or closed its pipes.
@@ -113,4 +107,17 @@ impl Room {
             self.cluster.describe_exit(status, &self.cluster.client_log(&client.to_string()));
         Error::Client(io::Error::other(format!("client {client} {exit}")))
     }
+}
+
+async fn download_log(cluster: &LocalCluster, node: NodeId) -> Option<DecidedLog> {
+    let mut probe = cluster.connect(node).await?;
+    let applied = probe.status().await.ok()?.applied;
+    let mut log = DecidedLog::default();
+    while log.end < applied {
+        let page = probe.page(log.end).await.ok()?;
+        let entries = page.entries.iter();
+        log.messages.extend(entries.filter_map(|it| Some((it.slot, Message::decode(&it.body)?))));
+        log.end = page.next;
+    }
+    Some(log)
 }

@@ -64,7 +64,7 @@ impl Room {
     }
 
     /// Repeats `attempt` until it returns a value, or the server has exited or stalled for good.
-    async fn ask<T>(
+    pub(super) async fn ask<T>(
         &mut self,
         node: NodeId,
         attempt: impl AsyncFn(&mut LocalCluster) -> Option<T>,

@@ -147,6 +147,7 @@ impl Room {
         if self.disks.is_some() {
             self.persist_working().await?;
         }
+        self.check_decisions().await?;
         self.check_servers().await
     }
 
@@ -352,7 +353,7 @@ impl Room {
                 let Some(status) = self.status(*node).await? else {
                     return Ok(Progress::Waiting(Awaited::Server(*node)));
                 };
-                if !self.remembers_lost_slots(&status, leader.as_ref()).await {
+                if !self.remembers_lost_slots(&status, leader.as_ref()).await? {
                     decided = decided.max(status.decided);
                     statuses.push(status);
                 }
@@ -374,10 +375,13 @@ impl Room {
         &mut self,
         own: &NodeStatus,
         leader: Option<&NodeStatus>,
-    ) -> bool {
-        self.has_lost_data()
-            && leader.is_some_and(|leader| own.decided > leader.decided)
-            && self.find_conflict(own.node).await.is_none()
+    ) -> Result<bool, Error> {
+        let is_ahead = leader.is_some_and(|leader| own.decided > leader.decided);
+        if !is_ahead || !self.has_lost_data() {
+            return Ok(false);
+        }
+        self.check_decisions().await?;
+        Ok(true)
     }
 }
 
