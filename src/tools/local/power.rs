@@ -4,13 +4,18 @@
 //! their fsync calls, copies the file, and then lets the call continue. The copies are what the
 //! disks hold. After a power failure, each file of a store is set back to its copy. Directory
 //! entries stay as they are.
+//!
+//! Reading a whole log at each fsync would take quadratic time. The thread therefore also
+//! intercepts `pwrite` and `ftruncate`. Beyond the first few megabytes of a file, it reads only the
+//! changed and the appended bytes. This relies on the stores overwriting data by no other call.
 
 mod seccomp;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -18,7 +23,7 @@ use std::thread;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use self::seccomp::{Call, Listener, Resumed};
+use self::seccomp::{Call, Listener, Operation, Resumed, UNWATCHED_BYTES};
 use super::process;
 use crate::net::limits::raise_file_limit;
 use crate::storage::disk::sync;
@@ -80,6 +85,8 @@ pub(crate) struct Disks {
 struct State {
     /// The copies are not kept by path, because a file can be fsynced and then renamed.
     copies: BTreeMap<Inode, DurableCopy>,
+    /// The last change by each thread. It may still be running, until the thread's next call.
+    running: BTreeMap<PathBuf, (Inode, Range<u64>)>,
     /// The faults of each store since its last power failure.
     faults: BTreeMap<PathBuf, Faults>,
     /// The first error of the answering thread, after which the copies are incomplete.
@@ -108,6 +115,28 @@ struct DurableCopy {
     /// Kept open, so that the file system cannot give the inode's number to a different file.
     file: File,
     contents: Vec<u8>,
+    /// The bytes that finished calls have changed since.
+    changed: Vec<Range<u64>>,
+}
+
+impl DurableCopy {
+    /// Reads all bytes of the file that may have changed. The file now has this length.
+    fn update(&mut self, length: u64) -> io::Result<()> {
+        let known = self.contents.len() as u64;
+        self.changed.push(0..UNWATCHED_BYTES.into());
+        self.contents.resize(length as usize, 0);
+        let changed = self.changed.drain(..).map(|range| range.start..range.end.min(known));
+        for range in changed.chain(std::iter::once(known..length)) {
+            let (start, end) = (range.start.min(length), range.end.min(length));
+            let Some(bytes) = self.contents.get_mut(start as usize..end as usize) else { continue };
+            match self.file.read_exact_at(bytes, start) {
+                // Another thread is truncating the file, and the next fsync covers that change.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => (),
+                result => result?,
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The unsynced data that a store has lost in a power failure.
@@ -230,6 +259,14 @@ fn answer_calls(listener: &Listener, state: &Mutex<State>) {
 
 impl State {
     fn on_call(&mut self, listener: &Listener, call: &Call) -> io::Result<()> {
+        self.finish_change(&call.thread);
+        if let Operation::Change(range) = &call.operation {
+            // Without its file, the call fails or its process is dead.
+            if let Ok(metadata) = fs::metadata(&call.file) {
+                self.running.insert(call.thread.clone(), (Inode::of(&metadata), range.clone()));
+            }
+            return listener.resume(call).map(drop);
+        }
         let path = fs::read_link(&call.file).unwrap_or_default();
         let faults = self.faults.iter_mut().find(|(store, _)| path.starts_with(store));
         let copied = match faults {
@@ -251,16 +288,36 @@ impl State {
         Ok(())
     }
 
+    /// Records that the last change by a thread has reached its file.
+    fn finish_change(&mut self, thread: &Path) {
+        if let Some((inode, range)) = self.running.remove(thread)
+            && let Some(copy) = self.copies.get_mut(&inode)
+        {
+            copy.changed.push(range);
+        }
+    }
+
     /// Records the current contents of a file as durable.
     fn copy(&mut self, path: &Path) -> io::Result<()> {
-        let mut file = File::open(path)?;
+        let file = File::open(path)?;
         let metadata = file.metadata()?;
         if !metadata.is_file() {
             return Ok(());
         }
-        let mut contents = Vec::new();
-        file.read_to_end(&mut contents)?;
-        if self.copies.insert(Inode::of(&metadata), DurableCopy { file, contents }).is_none() {
+        let inode = Inode::of(&metadata);
+        let is_new = !self.copies.contains_key(&inode);
+        let empty = DurableCopy { file, contents: Vec::new(), changed: Vec::new() };
+        let copy = self.copies.entry(inode).or_insert(empty);
+        // A change that may still be running is read now, and again at the next fsync.
+        self.running.retain(|thread, (changed, range)| {
+            if *changed != inode {
+                return true;
+            }
+            copy.changed.push(range.clone());
+            thread.exists()
+        });
+        copy.update(metadata.len())?;
+        if is_new {
             // Deleted files, such as the temporary ones of `inspect`, would use up descriptors.
             self.copies.retain(|_, copy| !copy.file.metadata().is_ok_and(|it| it.nlink() == 0));
         }

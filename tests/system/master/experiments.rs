@@ -27,6 +27,7 @@ pub(super) fn tests() -> Vec<Trial> {
         need::test(&name("two_values_in_one_slot_are_an_error"), &[seccomp], forked),
         need::test(&name("an_unnoticed_second_value_is_an_error"), &[seccomp], unnoticed_fork),
         need::test(&name("all_clear_returns_with_a_server_ahead"), &[seccomp], server_ahead),
+        need::test(&name("long_messages_survive_power_failures"), &[seccomp], long_messages),
         need::test(&name("grade_skips_only_what_cannot_run"), &[seccomp, gcc], unsupported),
     ]
 }
@@ -88,6 +89,24 @@ fn stalled() -> Result<(), Failed> {
     for (rest, expected) in cases {
         let output = master::script(format!("{TRACKED}{rest}").as_bytes(), TIMEOUT)?.output;
         assert_eq!(String::from_utf8(output)?, expected, "{rest}");
+    }
+    Ok(())
+}
+
+/// Fails if the disks miss a write within a large file, or keep one that was not fsynced.
+fn long_messages() -> Result<(), Failed> {
+    let text = "x".repeat(190_000);
+    let messages = format!("sendMessage 0 {text}\nallClear\n").repeat(24);
+    let script = format!(
+        "trackDisks\nstart 1 1\n{messages}cutPower 0\nrestartServer 0\n{messages}stallDisk 0\n\
+         sendMessage 0 {text}\ncutPower 0\nprintDisk 0"
+    );
+    let expected: Vec<String> = (0..48).map(|slot| format!("{slot} 0: {text}\n")).collect();
+    for mode in ["sled", "tail"] {
+        let data = data()?;
+        let master = Master::start_with(data.path(), &["--commit", mode])?;
+        let output = master.finish(script.as_bytes(), TIMEOUT * 5)?.cleanly()?.output;
+        assert!(output == expected.concat().as_bytes(), "{} bytes in {mode} mode", output.len());
     }
     Ok(())
 }

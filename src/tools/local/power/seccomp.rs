@@ -1,4 +1,4 @@
-//! Intercepts `fsync` and `fdatasync` with seccomp user notification; see `seccomp_unotify(2)`.
+//! Intercepts fsync calls and in-place writes with seccomp; see `seccomp_unotify(2)`.
 //!
 //! A filter makes each of these calls wait in the kernel until a [`Listener`] resumes it. This
 //! needs Linux 5.5, but no privileges. The filter is no security boundary: it allows every call.
@@ -9,6 +9,7 @@
 use std::ffi::c_long;
 use std::io;
 use std::mem::{self, offset_of};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::PathBuf;
 
@@ -26,14 +27,41 @@ const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
     None
 };
 
+/// The size of the beginning of a file in which writes are not intercepted. It covers the tail file,
+/// whose creation takes a thousand writes, each of which would wait for the listener.
+pub(super) const UNWATCHED_BYTES: u32 = 4 << 20;
+
 /// Receives the intercepted calls. Once it is dropped, they all fail with `ENOSYS`.
 pub(super) struct Listener(OwnedFd);
 
 /// An intercepted call, which waits until it is resumed or its process is killed.
 pub(super) struct Call {
     id: u64,
-    /// The link in `/proc` to the file that the call is about to sync.
+    /// The directory in `/proc` of the calling thread.
+    pub(super) thread: PathBuf,
+    /// The link in `/proc` to the file of the call.
     pub(super) file: PathBuf,
+    pub(super) operation: Operation,
+}
+
+/// What an intercepted call is about to do.
+pub(super) enum Operation {
+    /// `fsync` or `fdatasync`.
+    Sync,
+    /// `pwrite` or `ftruncate`, which may change these bytes.
+    Change(Range<u64>),
+}
+
+impl Operation {
+    fn of(call: &seccomp_data) -> Operation {
+        match (c_long::from(call.nr), call.args) {
+            (libc::SYS_pwrite64, [_, _, length, offset, ..]) => {
+                Operation::Change(offset..offset.saturating_add(length))
+            }
+            (libc::SYS_ftruncate, [_, length, ..]) => Operation::Change(length..u64::MAX),
+            _ => Operation::Sync,
+        }
+    }
 }
 
 /// The result of an attempt to resume a call.
@@ -71,21 +99,39 @@ pub(super) fn intercept_syncs() -> io::Result<Listener> {
 }
 
 /// Returns the filter as a classic BPF program.
-fn filter(architecture: u32) -> [sock_filter; 7] {
+fn filter(architecture: u32) -> [sock_filter; 17] {
     let instruction = |code: u32, k, jt, jf| sock_filter { code: code as u16, jt, jf, k };
     let load = |at: usize| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at as u32, 0, 0);
     let compare = |value, skip_if_equal, skip_otherwise| {
         let code = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
         instruction(code, value, skip_if_equal, skip_otherwise)
     };
+    let exceeds = |value, skip_if_greater, skip_otherwise| {
+        let code = libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K;
+        instruction(code, value, skip_if_greater, skip_otherwise)
+    };
+    // A load takes half of an argument, and the lower half comes first.
+    let argument = |index: usize| offset_of!(seccomp_data, args) + index * size_of::<u64>();
+    let (length, offset) = (argument(2), argument(3));
     let finish = |action| instruction(libc::BPF_RET | libc::BPF_K, action, 0, 0);
     [
         // The same number means a different call on each architecture.
         load(offset_of!(seccomp_data, arch)),
-        compare(architecture, 0, 3),
+        compare(architecture, 0, 13),
         load(offset_of!(seccomp_data, nr)),
-        compare(libc::SYS_fsync as u32, 2, 0),
-        compare(libc::SYS_fdatasync as u32, 1, 0),
+        compare(libc::SYS_fsync as u32, 12, 0),
+        compare(libc::SYS_fdatasync as u32, 11, 0),
+        compare(libc::SYS_ftruncate as u32, 10, 0),
+        compare(libc::SYS_pwrite64 as u32, 0, 8),
+        // The offset is tested first, so that its sum with the length cannot overflow.
+        load(offset + size_of::<u32>()),
+        exceeds(0, 7, 0),
+        load(offset),
+        exceeds(UNWATCHED_BYTES, 5, 0),
+        instruction(libc::BPF_MISC | libc::BPF_TAX, 0, 0, 0),
+        load(length),
+        instruction(libc::BPF_ALU | libc::BPF_ADD | libc::BPF_X, 0, 0, 0),
+        exceeds(UNWATCHED_BYTES, 1, 0),
         finish(libc::SECCOMP_RET_ALLOW),
         finish(libc::SECCOMP_RET_USER_NOTIF),
     ]
@@ -103,8 +149,10 @@ impl Listener {
             };
             match check(status.into()) {
                 Ok(_) => {
-                    let file = format!("/proc/{}/fd/{}", call.pid, call.data.args[0] as RawFd);
-                    return Ok(Call { id: call.id, file: file.into() });
+                    let thread = PathBuf::from(format!("/proc/{}", call.pid));
+                    let file = thread.join(format!("fd/{}", call.data.args[0] as RawFd));
+                    let operation = Operation::of(&call.data);
+                    return Ok(Call { id: call.id, thread, file, operation });
                 }
                 Err(error) if is_caller_gone(&error) => (),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
