@@ -2,7 +2,7 @@
 # `##` comment above its rule.
 
 CARGO ?= cargo
-DIR ?= tests/cases tests/experiments
+DIR ?= tests/cases tests/guarantees tests/experiments
 COUNTS ?= quick
 ifeq ($(filter quick full,$(COUNTS)),)
 $(error COUNTS is "$(COUNTS)"; expected quick or full)
@@ -124,13 +124,13 @@ cases: build
 FOUR_GRADERS = seq 4 | xargs -P 4 -I {} $(BINARY) grade --limit 60s --log error
 ## Repeats the cases with four masters at once, to find races (part of `make soak`).
 repeat-cases: build
-	$(FOUR_GRADERS) --times 25 tests/cases
+	$(FOUR_GRADERS) --times 25 tests/cases tests/guarantees
 	export INDELIBLE_COMMIT=sled; $(FOUR_GRADERS) --times 5 tests/experiments
 	export INDELIBLE_COMMIT=tail; $(FOUR_GRADERS) --times 5 tests/experiments
 
 ## Runs each case twice with 64 masters at once, to find timeouts (part of `make soak`).
 crowded-cases: build
-	ls tests/cases/*.test tests/experiments/*.test | sed p | shuf | \
+	ls tests/cases/*.test tests/guarantees/*.test tests/experiments/*.test | sed p | shuf | \
 		xargs -P 64 -n 1 $(BINARY) grade --limit 600s --log error
 
 ## Checks all Rust code with rustfmt, clippy and rustdoc.

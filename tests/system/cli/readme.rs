@@ -21,7 +21,11 @@ const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
 const POWER_DEMO_START: &str = "Step 2: cut the power";
 
 /// The test cases of the checkout. To save time, it has only one from each directory.
-const CASES: [&str; 2] = ["tests/cases/bomb_1_of_5", "tests/experiments/all_lose_power"];
+const CASES: [&str; 3] = [
+    "tests/cases/bomb_1_of_5",
+    "tests/guarantees/all_die_and_return",
+    "tests/experiments/all_lose_power",
+];
 
 /// The command that starts the README's master script.
 const MASTER: &str = "$(cat COMMAND) <<END";

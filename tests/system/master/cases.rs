@@ -1,5 +1,6 @@
-//! Runs every scenario in `tests/cases` and `tests/experiments` as a grader would: it feeds the
-//! input and compares the output byte by byte. `make cases` holds them to the grader's time limit.
+//! Runs every scenario in `tests/cases`, `tests/guarantees` and `tests/experiments` as a grader
+//! would: it feeds the input and compares the output byte by byte. `make cases` holds them to the
+//! grader's time limit.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,7 +16,8 @@ const CASES_MIN: usize = 45;
 
 /// Returns one test for each case, and one that counts the cases.
 pub(crate) fn tests() -> Vec<Trial> {
-    let (cases, experiments) = (scripts("tests/cases"), scripts("tests/experiments"));
+    let cases = [scripts("tests/cases"), scripts("tests/guarantees")].concat();
+    let experiments = scripts("tests/experiments");
     let (count, has_experiments) = (cases.len(), !experiments.is_empty());
     let counted = Trial::test("master::cases::are_there", move || {
         assert!(count >= CASES_MIN, "only {count} cases");
