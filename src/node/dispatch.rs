@@ -9,8 +9,7 @@ use super::reports::OwnStatus;
 use super::strangers::{Meeting, Suspicion};
 use super::{Error, Event, Node, Output};
 use crate::paxos::{
-    ClientId, Config, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection,
-    Turn, Wal,
+    ClientId, Config, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection, Wal,
 };
 use crate::rsm::{ArchiveError, StateMachine};
 
@@ -58,6 +57,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Reset(node) => actions.push(Input::Reset(node).into()),
             Event::Skip(count) => actions.push(Input::Skip(count).into()),
             Event::Heal => actions.push(Input::Heal.into()),
+            Event::Script(order) => actions.push(Input::Script(order).into()),
             Event::Handover(target) => actions.push(Input::Handover(target).into()),
             Event::Change(members) => actions.push(Input::Change(members).into()),
             Event::Members(at, members) => actions.push(Input::Members(at, members).into()),
@@ -84,8 +84,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.tick_transfer(actions)?;
         actions.extend(self.relearn_spilled()?);
         actions.extend(self.tick_cut_history()?);
-        // In a scripted cluster, a slow disk must neither silence a node nor move the leadership.
-        if !self.replica.config().is_scripted {
+        if self.replica.config().timing.watches_disk {
             actions.extend(self.watch_disk(elapsed).map(Action::from));
         }
         self.tick_repairs(actions, outputs)?;
@@ -148,21 +147,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.limits.set_short_of_space(is_short);
         self.peers.reports.expire_timer();
         self.limits.update_space(&self.replica, &self.peers);
-    }
-
-    /// Gives this node the turn to lead a scripted cluster, or takes the turn away.
-    pub(crate) fn set_turn(&mut self, turn: Option<Turn>) {
-        self.replica.set_turn(turn);
-    }
-
-    /// Ends this node's leadership or campaign at the next tick.
-    pub(crate) fn request_step_down(&mut self) {
-        self.replica.request_step_down();
-    }
-
-    /// Makes the next tick write the records that would otherwise wait for a timer.
-    pub(crate) fn request_persist(&mut self) {
-        self.replica.request_persist();
     }
 
     /// Advances the [eviction](super::evictions) of abandoned sessions, if a sample is due.

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::paxos::{ClientId, Difference, Envelope, Members, NodeId, Request, RequestNumber, Slot};
+use crate::paxos::{
+    ClientId, Difference, Envelope, Members, NodeId, Request, RequestNumber, ScriptOrder, Slot,
+};
 use crate::rsm::SnapshotToken;
 use crate::wire::client::{self, Refusal};
 
@@ -68,6 +70,8 @@ pub enum Event {
     /// Installs a configuration that applies from the given slot on. A new node gets this from the
     /// cluster that it joins.
     Members(Slot, Members),
+    /// An order that takes the place of a timeout in a scripted cluster.
+    Script(ScriptOrder),
 }
 
 /// An output of a node to its clients, its operator or the snapshot writer.

@@ -3,7 +3,7 @@
 use super::config::{Config, Limits, Timing};
 
 /// The longest timeout, about 50 days. Its multiples and their sums with the time cannot overflow.
-const TICKS_MAX: u64 = 1 << 32;
+pub(super) const TICKS_MAX: u64 = 1 << 32;
 
 /// The highest limit on slots or bytes, which no memory reaches. Its multiples cannot overflow.
 const AMOUNT_MAX: u64 = 1 << 48;
@@ -19,6 +19,10 @@ impl Config {
             reach_ticks: ticks(self.timing.reach_ticks),
             step_ticks: ticks(self.timing.step_ticks),
             jitter_ticks: self.timing.jitter_ticks.min(TICKS_MAX),
+            grace_ticks: self.timing.grace_ticks.min(TICKS_MAX),
+            campaign_ticks: ticks(self.timing.campaign_ticks),
+            quorum_ticks: ticks(self.timing.quorum_ticks),
+            ..self.timing
         };
         let limits = Limits {
             window_slots: self.limits.window_slots.clamp(1, AMOUNT_MAX),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ballot::{Ballot, Incarnation, NodeId, Slot};
+use super::bounds::TICKS_MAX;
 use super::durable::AcceptorState;
 use super::members::Members;
 
@@ -63,6 +64,16 @@ pub struct Timing {
     pub step_ticks: u64,
     /// The maximum random delay.
     pub jitter_ticks: u64,
+    /// How long a restarted node refuses pre-votes, because its earlier leader may still lead.
+    pub(crate) grace_ticks: u64,
+    /// The timeout of a first campaign.
+    pub(crate) campaign_ticks: u64,
+    /// The time without contact with a quorum after which a leader steps down.
+    pub(crate) quorum_ticks: u64,
+    /// The maximum age of a pre-vote answer, in retries: about one election timeout.
+    pub(crate) answer_age_max: u64,
+    /// Whether a slow disk silences its node, or moves the leadership.
+    pub(crate) watches_disk: bool,
 }
 
 /// Upper bounds on the proposal window, the request queue and catch-up chunks.
@@ -93,12 +104,30 @@ impl Timing {
     pub fn from_election(election_ticks: u64) -> Timing {
         assert!(election_ticks >= 16, "an election timeout of at least 16 ticks");
         let heartbeat_ticks = election_ticks / 8;
+        let reach_ticks = election_ticks.saturating_mul(2) / 3;
         Timing {
             election_ticks,
             heartbeat_ticks,
-            reach_ticks: election_ticks.saturating_mul(2) / 3,
+            reach_ticks,
             step_ticks: heartbeat_ticks * 2,
             jitter_ticks: heartbeat_ticks / 2,
+            grace_ticks: reach_ticks,
+            campaign_ticks: election_ticks.saturating_mul(8),
+            quorum_ticks: reach_ticks,
+            answer_age_max: 3,
+            watches_disk: true,
+        }
+    }
+
+    /// Switches off the timeouts that take slowness for a failure.
+    fn without_failure_detection(self) -> Timing {
+        Timing {
+            grace_ticks: 0,
+            campaign_ticks: TICKS_MAX,
+            quorum_ticks: TICKS_MAX,
+            answer_age_max: u64::MAX,
+            watches_disk: false,
+            ..self
         }
     }
 }
@@ -136,6 +165,12 @@ impl Config {
             is_scripted: false,
             changed: None,
         }
+    }
+
+    /// Makes this the configuration of a node in a scripted cluster.
+    pub(crate) fn make_scripted(&mut self) {
+        self.is_scripted = true;
+        self.timing = self.timing.without_failure_detection();
     }
 
     /// Returns this configuration with the newest members in `state`.

@@ -65,12 +65,6 @@ struct PreVoteTally {
     highest: Option<Ballot>,
 }
 
-/// The maximum age of a pre-vote answer, in retries: about one election timeout.
-const ANSWER_AGE_MAX: u64 = 3;
-
-/// The timeout of a first campaign, in election timeouts.
-const CAMPAIGN_TIMEOUT_ELECTIONS: u64 = 8;
-
 /// The maximum number of times that failed campaigns double the timeouts.
 const BACKOFF_MAX: u32 = 4;
 
@@ -104,9 +98,7 @@ impl Election {
             Some(ballot) => {
                 // The owner of the promise may still lead. Its heartbeat needs time to arrive, or
                 // each restart could cause an election.
-                if !config.is_scripted {
-                    election.grace_until = now + config.timing.reach_ticks;
-                }
+                election.grace_until = now + config.timing.grace_ticks;
                 election.schedule_turn(
                     config,
                     Some(ballot.node),
@@ -184,7 +176,7 @@ impl Election {
 
     /// The timeout of a campaign that begins now, in ticks.
     fn campaign_timeout(&self, config: &Config) -> u64 {
-        self.backoff(config.timing.election_ticks * CAMPAIGN_TIMEOUT_ELECTIONS)
+        self.backoff(config.timing.campaign_ticks)
     }
 
     /// Moves this node to the end of the ring, because its own disk may have slowed the campaign.
@@ -244,7 +236,7 @@ impl Election {
         self.schedule_retry(config, now);
         // A round trip can outlast the retry interval, so answers to the last few rounds count. An
         // older grant says too little about whether its sender has a leader now.
-        let age_max = if config.is_scripted { u64::MAX } else { ANSWER_AGE_MAX };
+        let age_max = config.timing.answer_age_max;
         let rounds = first.max(self.rounds.saturating_sub(age_max))..=self.rounds;
         let tally = PreVoteTally { rounds, yes: BTreeMap::new(), highest: None };
         self.pre_vote = Some(tally);
@@ -439,6 +431,7 @@ impl Replica {
         let ballot = Ballot::above(floor, self.config.node, self.config.incarnation);
         let scout = Scout::new(ballot, self.config.quorum(), fill_to);
         self.election.on_promised(&self.config, ballot, self.now);
+        self.script.on_campaign();
         let until = self.now + self.election.campaign_timeout(&self.config);
         let retry_at = self.now + self.config.timing.heartbeat_ticks;
         self.leadership =
@@ -470,7 +463,7 @@ impl Replica {
 
     pub(crate) fn tick_campaigning(&mut self, fx: &mut Effects) {
         let Leadership::Campaign(campaign) = &mut self.leadership else { return };
-        if self.now >= campaign.until && !self.config.is_scripted {
+        if self.now >= campaign.until {
             // This node may have lost its quorum, or its disk may be too slow. Another node may do
             // better.
             self.step_down(fx);
@@ -520,14 +513,15 @@ impl Replica {
         let timing = self.config.timing;
         // The member that reported the highest decided mark may die, or lose its store, before this
         // leader has caught up. A new phase 1 adopts the missing slots from the others' votes.
-        let timeout = timing.reach_ticks * 6;
-        let is_source_silent = lead.heartbeats.is_silent(lead.first_from, self.now, timeout);
+        let timeout = timing.quorum_ticks * 6;
+        let is_source_silent = lead.heartbeats.is_silent(lead.first_from, self.now, timeout)
+            || self.script.has_exited(lead.first_from);
         let is_nobody_ahead = !self.learner.is_behind() && self.now >= lead.proposed_at + timeout;
         let is_stuck = self.learner.decided() < lead.first && (is_source_silent || is_nobody_ahead);
         // A leader without a quorum decides nothing, and its heartbeats would keep the followers
         // that it still reaches from electing another.
-        let lacks_quorum = !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks);
-        if (lacks_quorum && !self.config.is_scripted) || is_stuck {
+        let lacks_quorum = !lead.heartbeats.has_recent_quorum(self.now, timing.quorum_ticks);
+        if lacks_quorum || is_stuck {
             self.step_down(fx);
             self.election.expire_timer(self.now);
             self.election.schedule_retry(&self.config, self.now);

@@ -39,7 +39,7 @@ use super::stores::dispute::Dispute;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
 use learner::Learner;
-use scripted::Script;
+use scripted::{Script, ScriptOrder};
 use snapshot_ahead::StartupSnapshot;
 use trimming::{Dropping, SnapshotCoverage};
 
@@ -96,6 +96,8 @@ pub enum Input {
     /// The leader switches the hash function together with the next request that it proposes.
     /// Every member must support [`Command::SwitchHash`].
     SwitchHash,
+    /// An order that takes the place of a timeout in a scripted cluster.
+    Script(ScriptOrder),
 }
 
 /// One node's consensus state machine: acceptor, learner, and possibly candidate or leader.
@@ -189,6 +191,7 @@ impl Replica {
             Input::Flush => self.on_flush(&mut fx),
             Input::Skip(count) => self.on_skip(count),
             Input::Heal => self.fill_holes(&mut fx),
+            Input::Script(order) => self.on_script_order(order),
             Input::Trim(below) => self.on_trim(below, &mut fx),
             Input::Install(below) => self.on_install(below, &mut fx),
             Input::Hold(below) => self.on_hold(below, &mut fx),
@@ -574,7 +577,9 @@ impl Replica {
     fn on_reset(&mut self, node: NodeId) {
         // The answer to a request in flight is lost with the connection.
         self.learner.abandon_request(node);
-        self.script.on_disconnect(node);
+        if self.config.is_scripted {
+            self.script.on_disconnect(node);
+        }
         // Another process may answer next, such as the true peer in place of its clone.
         self.disputes.entry(node).and_modify(|dispute| dispute.confirmed_at = None);
         match &mut self.leadership {

@@ -45,9 +45,12 @@ pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
     run_seed(seed, scenario, sinks).0
 }
 
-fn run_seed(seed: u64, scenario: Scenario, mut sinks: Sinks) -> (Report, Effects) {
+fn run_seed(seed: u64, mut scenario: Scenario, mut sinks: Sinks) -> (Report, Effects) {
     without_logging(|| twins::run(seed, sinks.sink.as_mut()));
     forks::run(seed);
+    if let Some(scripted) = failing_scripted_run(seed, &scenario) {
+        scenario = scripted;
+    }
     let mut world = World::new(seed, scenario, sinks);
     (run_world(&mut world), world.effects)
 }
@@ -63,12 +66,21 @@ pub fn run_observed(
     scenario: Scenario,
     sink: ObservationSink,
 ) -> Result<Report, String> {
+    let scenario = failing_scripted_run(seed, &scenario).unwrap_or(scenario);
     catch_panic(|| {
         let report = run_world(&mut World::new(seed, scenario, sink));
         without_logging(|| twins::run(seed, None));
         forks::run(seed);
         report
     })
+}
+
+/// Makes the seed's scripted run, if it has one, and returns its scenario if it fails. The caller
+/// then repeats that run in place of the main one, so that the trace shows the failure.
+fn failing_scripted_run(seed: u64, scenario: &Scenario) -> Option<Scenario> {
+    let scripted = scenario.scripted(seed)?;
+    let run = || run_world(&mut World::new(seed, scripted.clone(), Sinks::default()));
+    catch_panic(run).is_err().then_some(scripted)
 }
 
 /// Runs real stores without their warnings about damage, which is intended here.
@@ -79,6 +91,7 @@ fn without_logging<T>(run: impl FnOnce() -> T) -> T {
 fn run_world(world: &mut World) -> Report {
     without_logging(|| {
         world.run_with_faults();
+        world.end_script();
         if !world.end_with_bare_majority() {
             world.run_with_lasting_faults();
             world.calm();

@@ -241,6 +241,7 @@ pub(super) fn inputs(node: NodeId, inputs: &[Input]) -> String {
             Input::Flush => "flush".to_owned(),
             Input::Skip(count) => format!("skip            {count}"),
             Input::Heal => "heal".to_owned(),
+            Input::Script(order) => format!("order           {order:?}"),
             Input::Trim(below) => format!("trim            below {below}"),
             Input::Install(below) => format!("install         below {below}"),
             Input::Hold(below) => format!("hold            below {below}"),

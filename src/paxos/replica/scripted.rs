@@ -1,9 +1,11 @@
 //! Elections in a *scripted* cluster, whose leaders must not depend on the speed of the machine.
 //!
-//! The master program runs such clusters. Their timers still repeat messages, but no timer starts a
-//! campaign or ends a leadership. Instead, the script gives one node the [`Turn`], and that node
-//! runs the usual pre-vote and phase 1. A turn only restricts when a node campaigns and wins, so it
-//! cannot affect safety.
+//! The timers of such a cluster still repeat messages, but none starts a campaign or ends a
+//! leadership. Instead, the script gives one node the [`Turn`], and that node runs the usual
+//! pre-vote and phase 1. An order only delays or hastens what a node may do anyway, so it cannot
+//! affect safety. The simulator checks this with random orders.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +13,17 @@ use super::Replica;
 use crate::paxos::ballot::{Ballot, NodeId};
 use crate::paxos::durable::Effects;
 use crate::paxos::leader::Leadership;
+
+/// An order to a node of a scripted cluster. Other nodes ignore it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptOrder {
+    /// Gives the node the turn to lead, or takes the turn away. A leader ignores this order.
+    Turn(Option<Turn>),
+    /// Ends the node's leadership or campaign at the next tick.
+    StepDown,
+    /// Makes the next tick write the records that would otherwise wait for a timer.
+    Persist,
+}
 
 /// The permission to become the next leader of a scripted cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +43,26 @@ pub(crate) struct Script {
     /// The last ballot that an order has ended.
     ended: Option<Ballot>,
     pub(super) must_persist: bool,
+    /// The peers whose connections have closed since this node's last campaign began.
+    disconnected: BTreeSet<NodeId>,
 }
 
 impl Script {
     /// Begins the turn if it has waited for the connection from `node` to close.
     pub(super) fn on_disconnect(&mut self, node: NodeId) {
+        self.disconnected.insert(node);
         if let Some(turn) = &mut self.turn {
             turn.after.take_if(|leader| *leader == node);
         }
+    }
+
+    pub(crate) fn on_campaign(&mut self) {
+        self.disconnected.clear();
+    }
+
+    /// Whether a peer has exited since this node's last campaign began.
+    pub(crate) fn has_exited(&self, peer: NodeId) -> bool {
+        self.disconnected.contains(&peer)
     }
 
     pub(crate) fn on_elected(&mut self) {
@@ -50,9 +75,22 @@ impl Script {
 }
 
 impl Replica {
-    /// Gives this node the turn, or takes it away. A leader ignores the order.
-    pub(crate) fn set_turn(&mut self, turn: Option<Turn>) {
-        if !self.config.is_scripted || self.leadership.intake().is_some() {
+    pub(super) fn on_script_order(&mut self, order: ScriptOrder) {
+        if !self.config.is_scripted {
+            return;
+        }
+        match order {
+            ScriptOrder::Turn(turn) => self.set_turn(turn),
+            ScriptOrder::StepDown => {
+                self.script.turn = None;
+                self.script.must_step_down = true;
+            }
+            ScriptOrder::Persist => self.script.must_persist = true,
+        }
+    }
+
+    fn set_turn(&mut self, turn: Option<Turn>) {
+        if self.leadership.intake().is_some() {
             return;
         }
         let voters_before = self.script.voters().to_vec();
@@ -65,20 +103,9 @@ impl Replica {
         }
     }
 
-    /// Ends the leadership or the campaign at the next tick.
-    pub(crate) fn request_step_down(&mut self) {
-        self.script.turn = None;
-        self.script.must_step_down = true;
-    }
-
     /// Whether an order has ended this node's leadership in `ballot`.
     pub(crate) fn was_ordered_to_end(&self, ballot: Ballot) -> bool {
         self.script.ended == Some(ballot)
-    }
-
-    /// Makes the next tick write the records that would otherwise wait for a timer.
-    pub(crate) fn request_persist(&mut self) {
-        self.script.must_persist = true;
     }
 
     /// Whether a successful pre-vote may start a campaign.

@@ -12,22 +12,22 @@ use crate::wire::client::{Order, Role};
 impl EventLoop {
     /// Executes a fault order in this loop iteration, and confirms it at the iteration's end.
     ///
-    /// A skip or heal joins the client batch, which orders it with the requests. That batch must
-    /// not wait: a request that a follower forwards bypasses it, and would overtake the order.
+    /// An order for the node joins the client batch, which orders it with the requests. That batch
+    /// must not wait: a request that a follower forwards bypasses it, and would overtake the order.
     pub(super) fn queue_fault(&mut self, order: Order, done: oneshot::Sender<Result<(), String>>) {
-        match order {
+        match &order {
             // The node may win an election later in this iteration, but would have skipped nothing.
             Order::Skip(_) if !self.is_leader() => {
                 let _ = done.send(Err(self.not_leader()));
                 return;
             }
             Order::Skip(count) => {
-                self.record_fault(Fault::Skip(count));
-                self.batcher.add_urgent(Event::Skip(count));
+                self.record_fault(Fault::Skip(*count));
+                self.batcher.add_urgent(Event::Skip(*count));
             }
             Order::Heal if self.is_leader() => self.batcher.add_urgent(Event::Heal),
-            Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
-            Order::Turn(_) | Order::StepDown | Order::Persist | Order::Drain(_) => (),
+            Order::Script(order) => self.batcher.add_urgent(Event::Script(order.clone())),
+            Order::Heal | Order::Bomb(_) | Order::Lose { .. } | Order::Drain(_) => (),
         }
         self.defer(move |this| {
             // A send error means that the requester is gone.
@@ -38,7 +38,7 @@ impl EventLoop {
     /// Completes an order. Refuses a crash or a skip unless this node leads.
     fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
         match order {
-            Order::Heal | Order::Drain(_) => Ok(()),
+            Order::Heal | Order::Script(_) | Order::Drain(_) => Ok(()),
             Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => Err(self.not_leader()),
             Order::Skip(_) => Ok(()),
             Order::Lose { to, percent } => {
@@ -48,18 +48,6 @@ impl EventLoop {
             Order::Bomb(fuse) => {
                 self.record_fault(Fault::Bomb(*fuse));
                 self.network.arm_crash(*fuse);
-                Ok(())
-            }
-            Order::Turn(turn) => {
-                self.node.set_turn(turn.clone());
-                Ok(())
-            }
-            Order::StepDown => {
-                self.node.request_step_down();
-                Ok(())
-            }
-            Order::Persist => {
-                self.node.request_persist();
                 Ok(())
             }
         }

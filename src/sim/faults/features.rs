@@ -35,6 +35,8 @@ pub(crate) enum Feature {
     LogRepairs,
     /// The leader's queue and window, and the chunks of catch-up, hold only a few commands.
     SmallLimits,
+    /// The seed has a second run, in which random orders take the place of the election timeouts.
+    Scripted,
 }
 
 impl Feature {
@@ -43,6 +45,7 @@ impl Feature {
         match self {
             Feature::LongRun => 1.0 / 256.0,
             Feature::Founding | Feature::Sessions | Feature::Outage => 1.0 / 16.0,
+            Feature::Scripted => 1.0 / 128.0,
             Feature::Reformat | Feature::Leaps | Feature::Twins => 1.0 / 8.0,
             Feature::Forks | Feature::LogRepairs | Feature::SmallLimits => 1.0 / 8.0,
             Feature::OvertakenAccepts => 1.0 / 2.0,

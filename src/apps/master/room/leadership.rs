@@ -11,7 +11,7 @@
 //! `allClear` makes it step down.
 
 use super::{Error, Room};
-use crate::paxos::{NodeId, Turn};
+use crate::paxos::{NodeId, ScriptOrder, Turn};
 use crate::tools::local::Pause;
 use crate::wire::client::{NodeStatus, Order, Role};
 
@@ -160,10 +160,10 @@ impl Room {
         if let Some((holder, _)) = before
             && turn.as_ref().is_none_or(|(next, _)| *next != holder)
         {
-            self.order(holder, Order::Turn(None)).await?;
+            self.script_order(holder, ScriptOrder::Turn(None)).await?;
         }
         match turn {
-            Some((holder, turn)) => self.order(holder, Order::Turn(Some(turn))).await,
+            Some((holder, turn)) => self.script_order(holder, ScriptOrder::Turn(Some(turn))).await,
             None => Ok(()),
         }
     }
@@ -172,7 +172,7 @@ impl Room {
     pub(super) async fn depose_leader(&mut self) -> Result<(), Error> {
         let Some(leader) = self.leadership.leader else { return Ok(()) };
         self.leadership.forget(leader);
-        self.order(leader, Order::StepDown).await?;
+        self.script_order(leader, ScriptOrder::StepDown).await?;
         let is_active =
             |status: NodeStatus| matches!(status.role, Role::Leader | Role::Campaigning);
         let mut pause = Pause::default();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{Awaited, Error, Room};
-use crate::paxos::NodeId;
+use crate::paxos::{NodeId, ScriptOrder};
 use crate::tools::local::{LocalCluster, Pause, driven};
 use crate::wire::client::{NodeStatus, Order};
 
@@ -32,6 +32,14 @@ impl Room {
         Ok(())
     }
 
+    pub(super) async fn script_order(
+        &mut self,
+        node: NodeId,
+        order: ScriptOrder,
+    ) -> Result<(), Error> {
+        self.order(node, Order::Script(order)).await
+    }
+
     /// Sends an order exactly once, and fails unless the server confirms it.
     pub(super) async fn order_once(&mut self, node: NodeId, order: Order) -> Result<(), Error> {
         // This opens the connection, which may take several attempts.
@@ -49,7 +57,7 @@ impl Room {
     /// Waits until the servers have written everything to their disks.
     pub(super) async fn persist(&mut self, nodes: &[NodeId]) -> Result<(), Error> {
         for node in nodes {
-            self.order(*node, Order::Persist).await?;
+            self.script_order(*node, ScriptOrder::Persist).await?;
         }
         for &node in nodes {
             self.ask(node, async |cluster| cluster.has_written_all(node).await.then_some(()))
