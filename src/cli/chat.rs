@@ -26,6 +26,7 @@ use super::common::unanswered;
 use crate::client::{self, Client, Options, Reply};
 use crate::cluster::{Cluster, Service};
 use crate::net::tls;
+use crate::paxos::ClientId;
 use crate::paxos::Slot;
 use crate::services::all::Refusal;
 use crate::services::chat::Message;
@@ -123,7 +124,10 @@ impl ChatArgs {
 
     /// Opens a client with a new session.
     fn client(&self, cluster: &Cluster) -> Client {
-        let id = client::new_id();
+        self.client_with_id(cluster, client::new_id())
+    }
+
+    fn client_with_id(&self, cluster: &Cluster, id: ClientId) -> Client {
         let options = Options { loss: self.lossy.loss(), ..Options::default() };
         Client::open_service(Service::Chat.name(), cluster, id, options)
     }
@@ -152,9 +156,10 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
         if let Some(count) = args.batch.count() {
             return batch::run(&args, count, &cluster).await;
         }
-        let client = args.client(&cluster);
+        let id = client::new_id();
+        let client = args.client_with_id(&cluster, id);
         if args.driven {
-            let driving = driver::drive(client, Bytes::from(args.name));
+            let driving = driver::drive(client, id, Bytes::from(args.name));
             let driven = tokio::task::LocalSet::new().run_until(driving).await;
             return driven.map_err(|error| Failure::system(&error));
         }

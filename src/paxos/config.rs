@@ -171,6 +171,10 @@ impl Config {
     pub(crate) fn make_scripted(&mut self) {
         self.is_scripted = true;
         self.timing = self.timing.without_failure_detection();
+        // A script gives a leader without a quorum up to 200 requests or 1 MiB, and a time bomb
+        // counts the Accept of each. A Promise with such a window still fits into a frame.
+        self.limits.window_runs = 256;
+        self.limits.window_bytes = (1 << 20) + (64 << 10);
     }
 
     /// Returns this configuration with the newest members in `state`.

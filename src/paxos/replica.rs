@@ -487,6 +487,9 @@ impl Replica {
         if ask.from > self.learner.decided() && !is_probe(ask.from) {
             self.learner.on_hint(from, ask.from);
         }
+        if self.withholds_log() {
+            return;
+        }
         let state = &self.acceptor.state;
         let chunk = self.learner.serve(state, from, ask.from, &self.config, self.now);
         let known = chunk.first.plus(chunk.commands.len() as u64);

@@ -1,8 +1,9 @@
 //! The master's nodes and clients, and the effect of each command on them.
 //!
 //! **Determinism.** Each command begins only when the earlier ones have had all their effects
-//! (`settle`). The script determines which server leads (`leadership`), and no wait for an answer
-//! ends by a timeout (`queries`). The speed of the machine therefore cannot change the output.
+//! (`settle`). The script determines which server leads (`leadership`) and in which order waiting
+//! messages are decided (`senders`). No wait for an answer ends by a timeout (`queries`). The speed
+//! of the machine therefore cannot change the output.
 //!
 //! `exits` checks that processes die only of the script's faults.
 
@@ -10,6 +11,7 @@ mod exits;
 mod leadership;
 mod partition;
 mod queries;
+mod senders;
 mod settle;
 
 use std::collections::BTreeSet;
@@ -24,7 +26,7 @@ use super::disks::{self, TrackedDisks};
 use super::parse::{Command, DiskFault, Experiment};
 use super::{Options, streams};
 use crate::cluster::{Cluster, ELECTION_DEFAULT};
-use crate::paxos::{NodeId, Slot};
+use crate::paxos::{NodeId, ScriptOrder, Slot};
 use crate::tools::local::driven::Driven;
 use crate::tools::local::journal::{self, Journal};
 use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
@@ -33,8 +35,9 @@ use crate::tools::local::{self, LocalCluster, Pause};
 use crate::wire::client::Order;
 use leadership::Leadership;
 use partition::Partition;
+use senders::Senders;
 pub(super) use settle::Awaited;
-use settle::{Goal, Senders};
+use settle::Goal;
 
 /// The flag that makes a node's elections follow the master's orders.
 const SCRIPTED_FLAG: &str = "--scripted";
@@ -233,8 +236,16 @@ impl Room {
                 return Ok(impossible("a stalled disk cannot report success"));
             }
             Experiment::Fault(fault, nodes) => {
-                if fault == DiskFault::CutPower {
-                    self.doom(&nodes).await?;
+                match fault {
+                    DiskFault::CutPower => self.doom(&nodes).await?,
+                    // Timing decides what a stalled server learns before it blocks, and the master
+                    // cannot wait for such a server. So nobody may learn anything from it.
+                    DiskFault::Stall => {
+                        for node in &nodes {
+                            self.script_order(*node, ScriptOrder::WithholdLog).await?;
+                        }
+                    }
+                    DiskFault::IgnoreFsync => (),
                 }
                 let disks = self.disks.as_mut().expect("the checker requires `trackDisks`");
                 disks.inject(&mut self.cluster, fault, &nodes).map_err(Error::System)?;

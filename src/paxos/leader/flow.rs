@@ -23,7 +23,8 @@ impl Replica {
         if !self.config.is_member(peer) {
             return;
         }
-        if known < self.learner.decided() {
+        // In a scripted cluster, timing must not decide which Accepts a time bomb counts.
+        if known < self.learner.decided() && !self.config.is_scripted {
             lead.lagging.insert(peer);
         } else {
             lead.lagging.remove(&peer);

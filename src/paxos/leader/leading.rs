@@ -100,6 +100,10 @@ impl Replica {
         while let Some(accept) = self.next_run() {
             self.send_accept(accept, fx);
         }
+        // The script's next command would race with the tick that does this otherwise.
+        if self.config.is_scripted {
+            self.fill_blocking_hole(fx);
+        }
         self.send_heartbeat_if_due(fx);
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let watermark = lead.commander.watermark();
@@ -150,6 +154,7 @@ impl Replica {
             let limits = &self.config.limits;
             let room = lead.commander.room(limits, decided);
             let slots = limits.window_slots.saturating_sub(lead.commander.next().since(decided));
+            let slots = slots.min(self.script.gate.open_slots(lead.commander.next()));
             // R5: one Promise must be able to list all undecided commands.
             if room == 0 || slots == 0 {
                 return None;
@@ -267,6 +272,12 @@ impl Replica {
                 lead.retry(peer, self.now, fx);
             }
         }
+        self.fill_blocking_hole(fx);
+        self.send_heartbeat_if_due(fx);
+    }
+
+    fn fill_blocking_hole(&mut self, fx: &mut Effects) {
+        let Leadership::Lead(lead) = &self.leadership else { return };
         // Nothing is proposed above a hole that fills the window, so no decision would fill it.
         let is_wide =
             |(from, to): &(Slot, Slot)| to.since(*from) >= self.config.limits.window_slots;
@@ -274,7 +285,6 @@ impl Replica {
         if is_blocked && !self.must_leave_hole() {
             self.fill_holes(fx);
         }
-        self.send_heartbeat_if_due(fx);
     }
 
     fn send_heartbeat_if_due(&mut self, fx: &mut Effects) {
@@ -349,6 +359,9 @@ impl Replica {
         if self.is_ready()
             && let Some(intake) = self.leadership.intake_mut()
         {
+            if self.script.gate.deferred.contains(&client) {
+                return fx.notify(Notice::Rejected(client, number, Rejection::Busy));
+            }
             let limits = &self.config.limits;
             match intake.take(request, applied, limits) {
                 Ok(()) => fx.notify(Notice::Queued(client, number)),

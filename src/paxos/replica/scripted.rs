@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::Replica;
-use crate::paxos::ballot::{Ballot, NodeId};
+use crate::paxos::ballot::{Ballot, NodeId, Slot};
+use crate::paxos::command::ClientId;
 use crate::paxos::durable::Effects;
 use crate::paxos::leader::Leadership;
 
@@ -23,6 +24,26 @@ pub enum ScriptOrder {
     StepDown,
     /// Makes the next tick write the records that would otherwise wait for a timer.
     Persist,
+    /// Replaces the restrictions that apply while the node leads.
+    Gate(Gate),
+    /// Makes the node serve its log only while it leads, for the rest of its process.
+    WithholdLog,
+}
+
+/// Restricts a new leader, so that the script decides in which order waiting requests go on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gate {
+    /// The clients whose requests the leader rejects as if it were busy.
+    pub deferred: Vec<ClientId>,
+    /// The slot from which on the leader proposes no queued command.
+    pub end: Option<Slot>,
+}
+
+impl Gate {
+    /// The number of slots from `next` on in which the leader may propose queued commands.
+    pub(crate) fn open_slots(&self, next: Slot) -> u64 {
+        self.end.map_or(u64::MAX, |end| end.since(next))
+    }
 }
 
 /// The permission to become the next leader of a scripted cluster.
@@ -43,6 +64,8 @@ pub(crate) struct Script {
     /// The last ballot that an order has ended.
     ended: Option<Ballot>,
     pub(super) must_persist: bool,
+    pub(crate) gate: Gate,
+    withholds_log: bool,
     /// The peers whose connections have closed since this node's last campaign began.
     disconnected: BTreeSet<NodeId>,
 }
@@ -86,6 +109,8 @@ impl Replica {
                 self.script.must_step_down = true;
             }
             ScriptOrder::Persist => self.script.must_persist = true,
+            ScriptOrder::Gate(gate) => self.script.gate = gate,
+            ScriptOrder::WithholdLog => self.script.withholds_log = true,
         }
     }
 
@@ -106,6 +131,11 @@ impl Replica {
     /// Whether an order has ended this node's leadership in `ballot`.
     pub(crate) fn was_ordered_to_end(&self, ballot: Ballot) -> bool {
         self.script.ended == Some(ballot)
+    }
+
+    /// Whether neither peers nor clients may read this node's log.
+    pub(crate) fn withholds_log(&self) -> bool {
+        self.script.withholds_log && !self.is_leading()
     }
 
     /// Whether a successful pre-vote may start a campaign.

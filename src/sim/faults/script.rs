@@ -7,7 +7,7 @@
 use super::features::Feature;
 use super::scenario::Scenario;
 use crate::node::Event;
-use crate::paxos::{NodeId, ScriptOrder, Turn};
+use crate::paxos::{ClientId, Gate, NodeId, ScriptOrder, Slot, Turn};
 use crate::sim::world::World;
 
 impl Scenario {
@@ -27,10 +27,18 @@ impl Scenario {
 impl World {
     /// Sends a random order to a node.
     pub(super) fn send_order(&mut self, node: NodeId) {
-        let order = match self.rng.u8(0..8) {
+        let order = match self.rng.u8(0..10) {
             0 => ScriptOrder::StepDown,
             1 => ScriptOrder::Turn(None),
             2 | 3 => ScriptOrder::Persist,
+            4 => {
+                let clients = (0..self.scenario.load.clients).map(|id| ClientId(id.into()));
+                let deferred = clients.filter(|_| self.rng.u8(0..4) == 0).collect();
+                let end = Slot(self.checks.decided() + self.rng.u64(0..8));
+                ScriptOrder::Gate(Gate { deferred, end: self.rng.bool().then_some(end) })
+            }
+            5 if self.rng.u8(0..8) == 0 => ScriptOrder::WithholdLog,
+            5 => ScriptOrder::Gate(Gate::default()),
             _ => {
                 let after = self.leader().filter(|_| self.rng.bool());
                 let voters = self.cluster.ids().filter(|_| self.rng.u8(0..4) == 0).collect();

@@ -15,7 +15,7 @@ use tokio::net::unix::pipe;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::process::Process;
-use crate::paxos::Slot;
+use crate::paxos::{ClientId, Slot};
 use crate::wire::codec;
 use crate::wire::frame::BODY_BYTES_MAX;
 
@@ -59,6 +59,8 @@ pub struct State {
     pub unqueued: u64,
     /// The client has received every decided message below this slot.
     pub seen: Slot,
+    /// The session in which the client sends its messages.
+    pub session: ClientId,
 }
 
 /// The maximum size of a frame on either pipe, in bytes.

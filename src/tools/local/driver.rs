@@ -18,7 +18,7 @@ use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::driven::{Drive, Driving, State, frames};
 use crate::client::{self, Client, Page, Ticket};
-use crate::paxos::Slot;
+use crate::paxos::{ClientId, Slot};
 use crate::services::chat::Message;
 use crate::wire::codec;
 
@@ -27,21 +27,21 @@ const LOG_TARGET: &str = "indelible::local::driver";
 /// The maximum size of a log piece in bytes. Only a single line may be longer.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// Runs a chat client with the sender name `name`, and executes the orders on standard input until
-/// the input closes. Needs a surrounding tokio runtime with a `LocalSet`. Standard input and output
-/// must be pipes.
+/// Runs a chat client with this session and the sender name `name`, and executes the orders on
+/// standard input until the input closes. Needs a surrounding tokio runtime with a `LocalSet`.
+/// Standard input and output must be pipes.
 ///
 /// # Errors
 ///
 /// If a pipe fails, an order cannot be decoded, or a message is rejected or may be lost.
-pub async fn drive(client: Client, name: Bytes) -> io::Result<()> {
+pub async fn drive(client: Client, session: ClientId, name: Bytes) -> io::Result<()> {
     let stdin = io::stdin().as_fd().try_clone_to_owned()?;
     let stdout = io::stdout().as_fd().try_clone_to_owned()?;
     let mut orders = FramedRead::new(pipe::Receiver::from_owned_fd(stdin)?, frames());
     let answers = FramedWrite::new(pipe::Sender::from_owned_fd(stdout)?, frames());
     let mut pages = client.subscribe(Slot(0)).await.map_err(io::Error::other)?;
     let (report, mut failures) = mpsc::unbounded_channel();
-    let mut driver = Driver::new(client, name, answers, report);
+    let mut driver = Driver::new(client, session, name, answers, report);
     loop {
         tokio::select! {
             // Decided messages are read first, so that an answer covers all of them.
@@ -67,6 +67,7 @@ fn describe_failure(error: &client::Error) -> io::Error {
 }
 
 struct Driver {
+    session: ClientId,
     name: Bytes,
     answers: FramedWrite<pipe::Sender, LengthDelimitedCodec>,
     /// The channel to the task that submits messages.
@@ -89,6 +90,7 @@ struct Progress {
 impl Driver {
     fn new(
         client: Client,
+        session: ClientId,
         name: Bytes,
         answers: FramedWrite<pipe::Sender, LengthDelimitedCodec>,
         failures: mpsc::UnboundedSender<client::Error>,
@@ -97,7 +99,7 @@ impl Driver {
         let (publish, progress) = watch::channel(Progress::default());
         spawn_local(submit_all(client, messages, publish, failures));
         let (hand_overs, log) = (VecDeque::new(), Vec::new());
-        Driver { name, answers, submit, sent: 0, progress, hand_overs, log, seen: Slot(0) }
+        Driver { session, name, answers, submit, sent: 0, progress, hand_overs, log, seen: Slot(0) }
     }
 
     fn on_page(&mut self, page: Page) {
@@ -126,6 +128,7 @@ impl Driver {
                     pending: self.sent - answered,
                     unqueued: self.sent - handed_over,
                     seen: self.seen,
+                    session: self.session,
                 };
                 self.send_answer(&Driving::State(id, state)).await
             }

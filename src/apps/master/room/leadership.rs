@@ -19,7 +19,7 @@ use crate::wire::client::{NodeStatus, Order, Role};
 /// limit is below the size of a client's window, at which a hand-over would wait forever.
 const IMPAIRED_MESSAGES_MAX: usize = 200;
 
-/// The same limit in bytes, which is below the size of a leader's queues.
+/// The same limit in bytes. Both are below the size of a scripted leader's proposal window.
 const IMPAIRED_BYTES_MAX: usize = 1 << 20;
 
 /// The roles that the master has given to the servers.
@@ -29,6 +29,8 @@ pub(super) struct Leadership {
     leader: Option<NodeId>,
     /// Whether that server has been seen to lead.
     is_elected: bool,
+    /// Whether it had skipped slots when it was last seen.
+    has_holes: bool,
     /// The latest such server, after which the next turn follows.
     last_leader: Option<NodeId>,
     /// The server that has the turn.
@@ -41,6 +43,10 @@ pub(super) struct Leadership {
 impl Leadership {
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.leader
+    }
+
+    pub(super) fn has_holes(&self) -> bool {
+        self.has_holes
     }
 
     /// Forgets the roles of a server whose process has ended.
@@ -98,6 +104,7 @@ impl Room {
                     // The node has used up its turn.
                     self.leadership.turn.take_if(|(holder, _)| *holder == leader);
                     self.leadership.is_elected = true;
+                    self.leadership.has_holes = !status.holes.is_empty();
                     return Ok(Some(status));
                 }
                 // A connection that closes for a different reason than a crash also starts a turn.
@@ -123,7 +130,7 @@ impl Room {
             self.leadership.leader = self.leadership.next_of(&voters);
             self.leadership.last_leader = self.leadership.leader;
             self.leadership.is_elected = false;
-            self.suspend_later_senders();
+            self.hold_later_senders().await?;
         }
         let turn = self.leadership.leader.map(|node| (node, Turn { after: None, voters }));
         self.give_turn(turn).await?;
@@ -150,7 +157,9 @@ impl Room {
         voters.retain(|node| Some(*node) != after);
         // After an impaired leader, the order of the waiting messages must be prepared first.
         let is_possible = after.is_some() && voters.len() >= self.cluster.cluster().quorum();
-        let successor = self.leadership.next_of(&voters).filter(|_| is_possible);
+        // So must the gate of a successor that still has a time bomb from an earlier leadership.
+        let is_ready = |node: &NodeId| is_possible && !self.doomed.contains(node);
+        let successor = self.leadership.next_of(&voters).filter(is_ready);
         let turn = successor.map(|node| (node, Turn { after, voters }));
         if turn == self.leadership.turn { Ok(()) } else { self.give_turn(turn).await }
     }

@@ -3,15 +3,15 @@
 //!
 //! The cluster has *settled* when nothing more can happen without a command. A working majority
 //! then has a leader, and has decided all messages. An impaired leader has taken all messages, and
-//! the servers that it reaches have voted. What to wait for follows from the script alone.
+//! the servers that it reaches have voted. On each side of a partition, all working servers know the
+//! same decisions. A server with a stalled disk passes nothing on unless it leads, so it needs no
+//! wait.
 //!
 //! A message is *handed over* once it is in the leader's queue, where no later message overtakes
 //! it. While the leader is healthy, a message waits only for the hand-over of other clients'
-//! messages. Messages that wait for an election are decided client by client, in the order of each
-//! client's first one. The master suspends the later clients meanwhile, because the timers of their
-//! retries would otherwise decide the order.
+//! messages. `senders` orders the messages that wait for an election.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -65,32 +65,6 @@ pub(super) enum Goal {
     Delivered,
     /// Nothing more happens without a command.
     Quiet,
-}
-
-/// The clients whose messages may be unanswered.
-#[derive(Debug, Default)]
-pub(super) struct Senders {
-    /// These clients, in the order of their first unanswered messages.
-    waiting: Vec<usize>,
-    /// Those of them that the master has suspended.
-    suspended: VecDeque<usize>,
-    /// The client whose last message might still be on its way to the leader's queue.
-    last: Option<usize>,
-    /// Whether the cluster has settled, and no further message can change the roles of its servers.
-    is_steady: bool,
-}
-
-impl Senders {
-    pub(super) fn record(&mut self, client: usize) {
-        self.last = Some(client);
-        if !self.waiting.contains(&client) {
-            self.waiting.push(client);
-        }
-    }
-
-    pub(super) fn are_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
 }
 
 /// The result of one look at the cluster.
@@ -226,10 +200,15 @@ impl Room {
                     Some(Awaited::Acceptance(client)) => {
                         let since = *idle_since.entry(decided).or_insert_with(Instant::now);
                         self.check_acceptance(client, since)?;
+                        if self.senders.are_paced() && states.values().all(|it| it.seen >= decided)
+                        {
+                            self.persist_working().await?;
+                            self.open_slot(decided).await?;
+                        }
                         Awaited::Acceptance(client)
                     }
                     Some(awaited) => awaited,
-                    None if self.resume_next_sender() => continue,
+                    None if self.resume_next_sender().await? => continue,
                     // A server that died meanwhile may have been the leader or part of its quorum.
                     None if self.cluster.alive() != alive => continue,
                     None => return self.record_settled(&states).await,
@@ -258,14 +237,15 @@ impl Room {
         &mut self,
         states: &BTreeMap<usize, driven::State>,
     ) -> Result<(), Error> {
-        self.senders.waiting.retain(|client| states.get(client).is_some_and(|it| it.pending > 0));
-        self.senders.last = None;
+        self.release_senders(states).await?;
         let is_healthy = self.healthy_leader().is_some();
         if is_healthy {
             self.leadership.record_healthy();
         }
         // Messages that share an Accept would move a time bomb. A server with lost data may exit.
         let is_safe = is_healthy && !self.has_armed_leader() && !self.has_lost_data();
+        // The ballot that fills skipped slots may drop the leader's queue, and with it the order.
+        let is_safe = is_safe && !self.leadership.has_holes();
         self.senders.is_steady = is_safe || self.leadership.leader().is_none();
         self.appoint_successor().await
     }
@@ -274,7 +254,7 @@ impl Room {
     async fn client_states(&mut self) -> Result<BTreeMap<usize, driven::State>, Error> {
         let mut states = BTreeMap::new();
         for client in self.running_clients() {
-            if !self.senders.suspended.contains(&client) {
+            if !self.senders.is_suspended(client) {
                 states.insert(client, self.client_state(client).await?);
             }
         }
@@ -303,26 +283,6 @@ impl Room {
         self.working_majority().is_some_and(|side| self.partition.is_with(leader, &side))
     }
 
-    /// Suspends all clients with unanswered messages but the first, before an election.
-    pub(super) fn suspend_later_senders(&mut self) {
-        // The election follows the death of a new leader, and the order is already set.
-        if !self.senders.suspended.is_empty() {
-            return;
-        }
-        let running = self.senders.waiting.iter().filter(|it| !self.crashed_clients.contains(it));
-        self.senders.suspended = running.skip(1).copied().collect();
-        for client in &self.senders.suspended {
-            self.clients[*client].process().stop();
-        }
-    }
-
-    /// Resumes the first suspended client. Returns whether there was one.
-    fn resume_next_sender(&mut self) -> bool {
-        let Some(client) = self.senders.suspended.pop_front() else { return false };
-        self.clients[client].process().resume();
-        true
-    }
-
     /// Takes one look at the servers, and orders an election if they need a leader.
     async fn poll_servers(
         &mut self,
@@ -332,14 +292,15 @@ impl Room {
         let leader = self.poll_leader().await?;
         match (&leader, self.leadership.leader()) {
             (None, Some(candidate)) => return Ok(Progress::Waiting(Awaited::Election(candidate))),
-            (Some(leader), _) if goal == Goal::Delivered => {
+            (Some(leader), _) if goal == Goal::Delivered && !self.senders.are_paced() => {
                 return Ok(Progress::Settled(leader.decided));
             }
             _ => (),
         }
         let mut decided = Slot(0);
         if let Some(leader) = &leader {
-            let is_busy = leader.outstanding > 0 || proposals_end(leader) > leader.decided;
+            let has_requests = leader.outstanding > 0 && !self.senders.are_paced();
+            let is_busy = has_requests || proposals_end(leader) > leader.decided;
             if is_busy && self.can_decide(leader.node) {
                 return Ok(Progress::Waiting(Awaited::Cluster(
                     "the leader's proposals to be decided",
@@ -363,6 +324,8 @@ impl Room {
                 None => find_late_learner(&statuses),
             };
             if let Some(node) = late {
+                // Servers whose logs contradict each other never catch up.
+                self.check_decisions().await?;
                 return Ok(Progress::Waiting(Awaited::Server(node)));
             }
         }
@@ -416,10 +379,7 @@ fn find_late_follower(
 
 /// Returns a server on a side without a leader that has yet to fetch decisions from the others.
 fn find_late_learner(side: &[NodeStatus]) -> Option<NodeId> {
-    // Pre-votes show who is behind, and restarted servers send none until they may vote.
-    if !side.iter().any(|status| status.votes) {
-        return None;
-    }
+    // Pre-votes show who is behind. A server that may not vote yet polls its peers instead.
     let decided = side.iter().map(|status| status.decided).max()?;
     side.iter().find(|status| status.applied < decided).map(|status| status.node)
 }
