@@ -7,7 +7,7 @@ use crate::support::master::{self, Master};
 use crate::support::{TIMEOUT, data};
 
 /// The name, the script and the output of each case. A comment names the bug that the case catches.
-const CASES: [(&str, &str, &str); 9] = [
+const CASES: [(&str, &str, &str); 11] = [
     // The text is escaped, is trimmed at its start, or needs a cluster.
     (
         "print_text_is_verbatim",
@@ -66,6 +66,21 @@ const CASES: [(&str, &str, &str); 9] = [
          crashServer 4\nprintText -\nprintDisk 4",
         "0 0: a\n1 0: b\n-\n0 0: a\n1 0: b\n",
     ),
+    // A leader that is elected again proposes the waiting messages in one Accept.
+    (
+        "a_bomb_counts_each_message_after_a_second_election",
+        "start 3 1\ntimeBombLeader 6\npartition 0\nallClear\ncrashServer 1\nrestartServer 1\n\
+         crashServer 2\nsendMessage 0 a\nsendMessage 0 b\nsendMessage 0 c\nhealPartition\n\
+         allClear\nprintDisk 0\ncrashServer 1\nprintText -\nprintDisk 1",
+        "0 0: a\n-\n0 0: a\n1 0: b\n",
+    ),
+    // `allClear` does not wait for servers that are too few to confirm each other's stores.
+    (
+        "a_restarted_minority_catches_up",
+        "start 5 1\ncrashServer 4\nsendMessage 0 a\ncrashServer 0 1 2 3\nrestartServer 4 3\n\
+         allClear\ncrashServer 4\nprintDisk 4",
+        "0 0: a\n",
+    ),
     // The successor is not the next server that reaches a majority.
     (
         "leaders_follow_in_the_order_of_their_ids",
@@ -80,6 +95,7 @@ pub(super) fn tests() -> Vec<Trial> {
         CASES.map(|(case, script, output)| Trial::test(name(case), move || check(script, output)));
     let others = [
         Trial::test(name("an_isolated_leader_does_not_block_a_flood"), flood),
+        Trial::test(name("a_bomb_counts_all_messages_of_an_isolated_leader"), long_fuse),
         Trial::test(name("the_replay_shows_a_partition"), replay),
     ];
     cases.into_iter().chain(others).collect()
@@ -97,6 +113,13 @@ fn flood() -> Result<(), Failed> {
     let script = "sendMessage 0 a\n".repeat(300);
     let log: Vec<String> = (0..300).map(|slot| format!("{slot} 0: a\n")).collect();
     check(&format!("start 3 1\npartition 0\n{script}allClear\nprintChatLog 0"), &log.concat())
+}
+
+/// Fails if the leader's window holds back some of the 20 messages that set off the bomb.
+fn long_fuse() -> Result<(), Failed> {
+    let script = "sendMessage 0 a\n".repeat(20);
+    let log: Vec<String> = (0..19).map(|slot| format!("{slot} 0: a\n")).collect();
+    check(&format!("start 3 1\npartition 0\ntimeBombLeader 40\n{script}printDisk 0"), &log.concat())
 }
 
 /// Fails if the page omits the cut links of a running or a restarted server.

@@ -19,7 +19,7 @@ use crate::support::{PROGRAM, Run, TIMEOUT, block_on, data, entries, indelible, 
 type Body = fn() -> Result<(), Failed>;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let all: [(&str, Body); 19] = [
+    let all: [(&str, Body); 20] = [
         ("a_stopped_follower_does_not_stop_the_room", stopped_servers),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
         ("a_master_that_nobody_reads_ends", nobody_reads),
@@ -32,6 +32,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ("kept_folders_are_kept", retained_folders),
         ("a_bomb_of_zero_has_gone_off_when_the_next_command_comes", bomb_of_zero),
         ("all_clear_fills_a_skip_behind_a_full_window", skip_behind_full_window),
+        ("messages_keep_their_order_after_the_widest_skip", order_after_widest_skip),
         ("the_command_is_plain_words", plain_words),
         ("a_large_room_starts", large_room),
         ("a_script_runs_however_it_was_saved", saved),
@@ -80,6 +81,15 @@ fn skip_behind_full_window() -> Result<(), Failed> {
                   sendMessage 0 hello\nallClear\nprintChatLog 0\n";
     let finished = Master::start(data.path())?.finish(script.as_bytes(), TIMEOUT)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "4098 0: hello\n");
+    Ok(())
+}
+
+/// Fails if several messages wait in the queue that a new leader drops when it fills the hole.
+fn order_after_widest_skip() -> Result<(), Failed> {
+    let script = b"start 3 3\nsendMessage 0 z\ncrashServer 0\nskipSlots 4096\nsendMessage 2 a\n\
+                   sendMessage 1 b\nsendMessage 2 c\nsendMessage 0 d\nallClear\nprintChatLog 0\n";
+    let output = String::from_utf8(master::script(script, TIMEOUT)?.output)?;
+    assert_eq!(output, "0 0: z\n4097 2: a\n4098 1: b\n4099 2: c\n4100 0: d\n");
     Ok(())
 }
 
