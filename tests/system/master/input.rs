@@ -23,7 +23,8 @@ pub(super) fn tests() -> Vec<Trial> {
 /// Fails if a list spares a server, or stops at one that is already down or running.
 fn lists() -> Result<(), Failed> {
     let script = b"start 5 1\ncrashServer 4\ncrashServer 4 0 1 not 2\nsendMessage 0 a\nallClear\n\
-        printChatLog 0\nprintText -\ncrashServer 2\nrestartServer 3 4 4 0\nallClear\nprintChatLog 0";
+        printChatLog 0\nprintText -\ncrashServer 2\nrestartServer 3 4 4 0\nallClear\n\
+        printChatLog 0";
     assert_eq!(master::script(script, TIMEOUT)?.output, b"-\n0 0: a\n");
     Ok(())
 }

@@ -4,8 +4,8 @@
 //! timers of their retries would otherwise decide the order. The leader's [`Gate`] also rejects
 //! these clients, whose last requests may still be unread in its sockets.
 //!
-//! If the new leader has a time bomb, the gate opens for one slot at a time, and the cluster settles
-//! in between. Each message thus has its own Accept, as if the script had just sent it.
+//! If the new leader has a time bomb, the gate opens for one slot at a time, and the cluster
+//! settles in between. Each message thus has its own Accept, as if the script had just sent it.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -3,9 +3,9 @@
 //!
 //! The cluster has *settled* when nothing more can happen without a command. A working majority
 //! then has a leader, and has decided all messages. An impaired leader has taken all messages, and
-//! the servers that it reaches have voted. On each side of a partition, all working servers know the
-//! same decisions. A server with a stalled disk passes nothing on unless it leads, so it needs no
-//! wait.
+//! the servers that it reaches have voted. On each side of a partition, all working servers know
+//! the same decisions. A server with a stalled disk passes nothing on unless it leads, so it needs
+//! no wait.
 //!
 //! A message is *handed over* once it is in the leader's queue, where no later message overtakes
 //! it. While the leader is healthy, a message waits only for the hand-over of other clients'

@@ -27,8 +27,8 @@ const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
     None
 };
 
-/// The size of the beginning of a file in which writes are not intercepted. It covers the tail file,
-/// whose creation takes a thousand writes, each of which would wait for the listener.
+/// The size of the beginning of a file in which writes are not intercepted. It covers the tail
+/// file, whose creation takes a thousand writes, each of which would wait for the listener.
 pub(super) const UNWATCHED_BYTES: u32 = 4 << 20;
 
 /// Receives the intercepted calls. Once it is dropped, they all fail with `ENOSYS`.
