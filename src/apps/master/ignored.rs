@@ -300,4 +300,59 @@ mod tests {
             assert!(report.contains(expected), "{line}: {report}");
         }
     }
+
+    /// Returns the line at which a script ends with an error, and that error. Lines end with `;`.
+    fn failure(script: &str) -> Option<(usize, Problem)> {
+        let mut checker = Checker::default();
+        (1..).zip(script.split(';')).find_map(|(number, line)| {
+            Some((number, checker.check(number, line.as_bytes()).filter(|it| it.is_fatal)?))
+        })
+    }
+
+    /// Fails if a mistake that would change the result of a script is ignored.
+    #[test]
+    fn mistakes_end_the_run() {
+        let long = format!("start 3 1;printText;sendMessage 0 {}", "x".repeat(TEXT_BYTES_MAX + 1));
+        let cases = [
+            ("trackDisks;start 3 1;allclear", "did you mean `allClear`"),
+            ("start 3 1;partition 0;crashServer 3", "there is no server 3"),
+            (&long, "cannot send a message"),
+            ("start 3 1;partion 0", "did you mean `partition`"),
+            ("start 3 1;partition: 0", "did you mean `partition`"),
+            ("start 3 1;partition(0,1)", "did you mean `partition`"),
+            ("start 3 1;ignoreFsyncs 0", "did you mean `ignoreFsync`"),
+            ("start 3 1;cut_pwoer 0", "did you mean `cutPower`"),
+            ("start 3 1;heal partition", "did you mean `healPartition`"),
+            ("start 3 1;partition 2 1 0 1", "cannot have all of them"),
+            ("start 64 1", "1 to 63 servers"),
+            ("start 0 1", "1 to 63 servers"),
+            ("start 3 1001", "at most 1000 clients"),
+            ("start 3 1;start 99999999999999999999 1", "1 to 63 servers"),
+            ("start 3 1;crashServer 1 3", "there is no server 3"),
+            ("start 3 1;restartServer 99999 1", "expected `restartServer SERVER...`"),
+        ];
+        for (script, reason) in cases {
+            let (at, Problem { line, report, .. }) = failure(script).expect(script);
+            let last = script.split(';').count();
+            assert_eq!((at, line), (last, last), "{report}");
+            assert!(report.starts_with("cannot execute") && report.contains(reason), "{report}");
+        }
+    }
+
+    /// Fails if the error comes too early or too late, or does not name the invalid line.
+    #[test]
+    fn an_experiment_fails_for_an_earlier_invalid_line() {
+        let (at, problem) = failure("start 3 1;hello;help;allClear;partition 0").expect("an error");
+        assert_eq!((at, problem.line), (5, 2));
+        assert!(problem.report.starts_with("cannot execute \"hello\""), "{problem:?}");
+    }
+
+    /// Fails if a stray line ends a script that has only the assignment's commands.
+    #[test]
+    fn the_assignments_scripts_may_have_stray_lines() {
+        let script = "start;start 3;start -1 1;start 63 1000;start 3 1;printLog 0;print 0;?;\
+                      crashServer 63;crashServer 1 and 63;crashserver 0;restart 0;crash 0;\
+                      skipSlots 4097;#partition 0;sendMessage 0 partition;start client 0";
+        assert_eq!(failure(script), None);
+    }
 }

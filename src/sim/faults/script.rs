@@ -56,3 +56,24 @@ impl World {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::report::trace::Sinks;
+
+    /// Fails if scripted nodes elect a leader by timeout, or if the random orders elect none, so
+    /// that the scripted runs would check nothing.
+    #[test]
+    fn only_orders_elect_a_leader() {
+        let decided = |order_ticks| {
+            let mut scenario = Scenario::calm(3, 64);
+            scenario.load.order_ticks = order_ticks;
+            let mut world = World::new(1, scenario, Sinks::default());
+            world.run_with_faults();
+            world.checks.decided()
+        };
+        assert_eq!(decided(1 << 40), 0);
+        assert!(decided(32) > 10);
+    }
+}

@@ -407,4 +407,28 @@ mod tests {
         assert_eq!(state.roll_back(store.path())?, LostData::default());
         Ok(())
     }
+
+    /// Fails if an fsync reads the unchanged part of a large file, or misses a change that was
+    /// still running at the previous fsync.
+    #[test]
+    fn only_the_changes_of_a_large_file_are_read() -> io::Result<()> {
+        let log = tempfile::NamedTempFile::new()?;
+        let (file, watched) = (log.as_file(), u64::from(UNWATCHED_BYTES));
+        let end = watched + 100;
+        let inode = Inode::of(&file.metadata()?);
+        let thread = Path::new("/proc/self");
+        let mut state = State::default();
+        file.set_len(end)?;
+        state.running.insert(thread.to_owned(), (inode, watched + 1..watched + 3));
+        state.copy(log.path())?;
+        // Only two of these bytes were announced, so the others show what is read.
+        file.write_all_at(b"abcd", watched)?;
+        file.write_all_at(b"appended", end)?;
+        state.finish_change(thread);
+        state.copy(log.path())?;
+        let contents = &state.copies[&inode].contents;
+        assert!(contents[watched as usize..].starts_with(b"\0bc\0"));
+        assert!(contents.ends_with(b"\0appended"));
+        Ok(())
+    }
 }

@@ -115,6 +115,14 @@ impl Cluster {
         self.restart_from(machine, self.backup(machine));
     }
 
+    /// Restarts all machines as nodes of a scripted cluster.
+    pub(super) fn make_scripted(&mut self) {
+        for machine in 0..self.machines.len() {
+            self.machines[machine].config.make_scripted();
+            self.restart(machine);
+        }
+    }
+
     /// Restarts a machine on a log with these records.
     pub(super) fn restart_from(&mut self, machine: usize, records: Vec<Record>) {
         let Machine { config, wal, node, .. } = &mut self.machines[machine];

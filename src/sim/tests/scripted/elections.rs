@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, ELECTION};
 use crate::node::Event;
-use crate::paxos::{Message, NodeId};
+use crate::paxos::{Message, NodeId, ScriptOrder, Turn};
 
 /// Runs a group for this time, and then decides a write at its leader.
 fn assert_serves_after(cluster: &mut Cluster, group: &[usize], ticks: u64) {
@@ -55,4 +55,23 @@ fn a_leader_steps_down_if_its_missing_slots_are_lost_with_a_store() {
     let new = cluster.replace(0);
     cluster.loses = |_| false;
     assert_serves_after(&mut cluster, &[new, 1, 2], 10 * ELECTION);
+}
+
+/// Fails if a scripted leader steps down because the source of its missing slots is slow, or goes
+/// on waiting after that source has exited.
+#[test]
+fn a_scripted_leader_waits_for_its_source_until_that_exits() {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.write(0, &[0, 1]);
+    cluster.run(&[0, 1], ELECTION);
+    cluster.make_scripted();
+    cluster.loses = |it| matches!(it, Message::CatchUp(_));
+    cluster.candidates = vec![NodeId(2)];
+    let turn = Turn { after: None, voters: vec![NodeId(0), NodeId(2)] };
+    cluster.handle(2, [Event::Script(ScriptOrder::Turn(Some(turn)))]);
+    cluster.run_until(&[0, 2], "a leader", |cluster| cluster.replica(2).is_leading());
+    cluster.run(&[2], 20 * ELECTION);
+    assert!(cluster.replica(2).is_leading() && !cluster.replica(2).is_ready());
+    cluster.handle(2, [Event::Reset(NodeId(0))]);
+    cluster.run_until(&[2], "the step-down", |cluster| !cluster.replica(2).is_leading());
 }
