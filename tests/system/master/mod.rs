@@ -6,6 +6,7 @@ mod experiments;
 mod failures;
 mod grade;
 mod input;
+mod model;
 mod partitions;
 mod process;
 mod random_scripts;
@@ -23,6 +24,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         failures::tests(),
         grade::tests(),
         input::tests(),
+        model::tests(),
         partitions::tests(),
         process::tests(),
         random_scripts::tests(),

@@ -37,6 +37,11 @@ pub(crate) fn scripts() -> u64 {
     by_level(4, 20, 200)
 }
 
+/// The number of scripts for the master whose output is compared with a model.
+pub(crate) fn modeled_scripts() -> u64 {
+    by_level(3, 24, 2_000)
+}
+
 /// The number of random kills under load.
 pub(crate) fn kills() -> u32 {
     by_level(5, 15, 100)
