@@ -1,12 +1,12 @@
 //! Plays a user's script as a scene.
 
-use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
 
 use serde_json::json;
 
 use super::Script;
 use super::script::COMMANDS;
+use crate::rsm::call::panic_message;
 use crate::text;
 
 /// Runs a script, and returns its moments as JSON, one object per line. A failing script may panic:
@@ -32,7 +32,7 @@ pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
             let is_command = |(_, line): &(usize, &str)| !line.is_empty() && !line.starts_with('#');
             let mut all = (1..).zip(commands.lines()).filter(is_command);
             let line = all.nth(script.commands().saturating_sub(1)).map_or(1, |(line, _)| line);
-            return Err(format!("line {line}: {}", message(&*panic)));
+            return Err(format!("line {line}: {}", panic_message(&*panic)));
         }
     };
     Ok(format!("{}\n{scene}", json!({ "chapter": "Scenes" })))
@@ -112,13 +112,6 @@ fn plain(error: &str) -> String {
         Some((place, _)) => format!("{place}: invalid command: {quoted}"),
         None => first.to_owned(),
     }
-}
-
-/// Returns the message of a panic.
-pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().cloned();
-    let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-    text.unwrap_or_else(|| "panicked without an error message; please report this bug".to_owned())
 }
 
 #[cfg(test)]

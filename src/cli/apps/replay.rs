@@ -12,6 +12,7 @@ use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::shell::quote_os;
 use crate::cli::common::volume;
+use crate::rsm::call::panic_message;
 use crate::text;
 use crate::tools::local::journal::{Journal, shortened};
 
@@ -230,10 +231,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let output = output.map_err(|panic| {
         Failure::new(
             Status::Internal,
-            format!(
-                "internal error while generating the replay: {}",
-                from_script::message(&*panic)
-            ),
+            format!("internal error while generating the replay: {}", panic_message(&*panic)),
         )
     })??;
     if let Some(file) = &args.to {
