@@ -11,6 +11,7 @@ use super::report::observer::ObservationSink;
 use super::report::trace::Sinks;
 use super::world::World;
 use super::{forks, twins};
+use crate::rsm::call::panic_message;
 
 /// Runs the simulation under the scenario that the seed draws, and its second run, if any.
 ///
@@ -206,14 +207,7 @@ pub(super) fn attempt(seed: u64, scenario: Scenario) -> Result<Report, String> {
 }
 
 pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(panic.as_ref()))
-}
-
-fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("panicked without a message")
-        .to_owned()
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(panic.as_ref()).to_owned())
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use crate::apps::master::ignored::Checker;
 use crate::cli::allocator::with_inherited_settings;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
+use crate::storage::disk::sync;
 use crate::text::invocation::PROGRAM;
 use crate::text::{self, terminal::harmless};
 use crate::threads;
@@ -259,7 +260,7 @@ fn scripts_at(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     } else {
         let is_file_of_case = has_extension(path, "test") || has_extension(path, "sol");
         let name = if is_file_of_case { path.file_stem() } else { path.file_name() };
-        scripts = scripts_in(folder_of(path))?;
+        scripts = scripts_in(sync::parent(path))?;
         scripts.retain(|script| script.file_stem() == name);
     }
     if scripts.is_empty() {
@@ -283,7 +284,7 @@ fn read_case(script: &Path) -> Result<Case, Failure> {
 
 /// Finds the solution beside a script, or else in a folder `solutions`.
 fn solution_of(script: &Path) -> Result<PathBuf, Failure> {
-    let tests = folder_of(script);
+    let tests = sync::parent(script);
     // The parent as written and the real parent differ if `tests` is a symbolic link.
     let written = std::path::absolute(tests).ok().and_then(|it| Some(it.parent()?.to_owned()));
     let parents = [Some(tests.to_owned()), written, Some(tests.join(".."))].into_iter().flatten();
@@ -301,10 +302,6 @@ fn solution_of(script: &Path) -> Result<PathBuf, Failure> {
 
 fn name_of(script: &Path) -> String {
     script.file_stem().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-fn folder_of(file: &Path) -> &Path {
-    file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
 
 /// Returns the paths in a folder, sorted.
