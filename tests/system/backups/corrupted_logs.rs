@@ -56,6 +56,10 @@ async fn all_refuse(flags: &[&str]) -> Result<(), Failed> {
     for (node, lost) in ALL.into_iter().zip([2, 6, 10]) {
         flip_bit(&cluster.store(node), &message(lost))?;
         zero_block(&cluster.store(node), &message(MESSAGES - 1))?;
+        if flags != SLED {
+            // The tail still has the commit that decides the last message, so the node would start.
+            std::fs::remove_file(cluster.store(node).join("high-water"))?;
+        }
         cluster.start(node)?;
         let (status, log) = cluster.wait_for_exit(node).await?;
         assert!(status == DISK && log.contains("the store is corrupted"), "{status}: {log}");
