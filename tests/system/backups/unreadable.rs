@@ -95,6 +95,8 @@ pub(super) async fn after_a_transfer() -> Result<(), Failed> {
         Ok(cluster.statuses().await.iter().flatten().filter(|it| it.trimmed.0 > 0).count() == 2)
     })
     .await?;
+    // After a reconnection, the writer would present the node's certificate for its own session.
+    drop(writer);
     let storage = Storage::open(&cluster.store(late))?;
     cluster.install_certificate(late)?;
     let member =
