@@ -37,7 +37,7 @@ use crate::tools::local::power::Disks;
 use crate::tools::signals::stop_signal;
 use ignored::Problem;
 use parse::{Command, Experiment};
-use recorder::Recorder;
+use recorder::{End, Recorder};
 use room::{Awaited, Outcome, Room};
 
 /// The time after which the master reports what a line is waiting for.
@@ -101,26 +101,21 @@ pub(crate) async fn run(
     let end = tokio::select! {
         // Ctrl-C also ends the servers and clients, which must not count as their failure.
         biased;
-        () = asked => Ok("The script was interrupted"),
-        () = stdout_closed() => Ok(UNREAD),
+        () = asked => Ok(End::Interrupted),
+        () = stdout_closed() => Ok(End::OutputClosed),
         done = executing => match done {
             // A write may notice the closed pipe before `stdout_closed` does.
-            Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(UNREAD),
-            done => done.map(|()| "The script has finished"),
+            Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+                Ok(End::OutputClosed)
+            }
+            done => done.map(|()| End::Finished),
         },
     };
     if let Some(recorder) = master.recorder {
-        let why = match &end {
-            Ok(why) => (*why).to_owned(),
-            Err(error) => format!("The script runner failed ({error})"),
-        };
-        recorder.record_end(master.room.as_mut(), &why);
+        recorder.record_end(master.room.as_mut(), &end);
     }
     end.map(drop)
 }
-
-/// The reason for the end of a run whose standard output is closed.
-const UNREAD: &str = "Standard output was closed (for example, by a test runner that timed out)";
 
 /// The state of a run.
 struct Master<'a> {
@@ -142,6 +137,9 @@ impl Master<'_> {
         lines: &mut mpsc::Receiver<streams::InputLine>,
     ) -> Result<(), Error> {
         while let Some((number, line)) = lines.recv().await {
+            if let Some(recorder) = &mut self.recorder {
+                recorder.begin_line(number);
+            }
             match line {
                 Ok(line) => self.execute_and_report(number, &line).await?,
                 Err(ReadError::Line(Unreadable { line, cause: cause @ Cause::TooLong(_) })) => {
@@ -161,6 +159,9 @@ impl Master<'_> {
                     let why = format!("cannot read {}: {error}", self.script_name);
                     return Err(Error::System(io::Error::other(why)));
                 }
+            }
+            if let Some(recorder) = &mut self.recorder {
+                recorder.end_line(number);
             }
         }
         match &mut self.room {
@@ -203,7 +204,7 @@ impl Master<'_> {
     }
 
     fn rejection(&self, line: usize, report: &str) -> Error {
-        Error::Script(format!("{}: line {line}: {report}", self.script_name))
+        Error::Script { script: self.script_name.clone(), line, report: report.to_owned() }
     }
 
     async fn execute(&mut self, number: usize, line: &[u8]) -> Result<(), Error> {

@@ -2,16 +2,19 @@
 //! happened to its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::os::unix::process::ExitStatusExt;
 
 use rustix::process::Signal;
 
 use super::parse::{Command, DiskFault, Experiment};
-use super::room::{Outcome, Room};
+use super::room::{Error, Outcome, Room};
 use crate::paxos::NodeId;
 use crate::storage::wal::Contents;
 use crate::tools::local::LocalCluster;
-use crate::tools::local::journal::{Cause, DiskEvent, Journal, ScriptLine, exit_error, shortened};
+use crate::tools::local::journal::{
+    Cause, DiskEvent, Exit, Journal, ScriptLine, exit_error, shortened,
+};
 
 /// The number of bytes of a command or a printed line that the journal keeps.
 const LINE_BYTES_MAX: usize = 120;
@@ -19,8 +22,35 @@ const LINE_BYTES_MAX: usize = 120;
 /// The number of lines of a printed log that the journal keeps.
 const PRINTED_LINES_MAX: usize = 30;
 
+/// The way in which a run ends without an error.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum End {
+    Finished,
+    Interrupted,
+    OutputClosed,
+}
+
+/// The master's position in the script.
+#[derive(Clone, Copy, Debug)]
+enum Position {
+    Start,
+    At(usize),
+    After(usize),
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Position::Start => f.write_str("before its first line"),
+            Position::At(line) => write!(f, "at line {line}"),
+            Position::After(line) => write!(f, "after line {line}"),
+        }
+    }
+}
+
 pub(super) struct Recorder<'j> {
     journal: &'j mut Journal,
+    position: Position,
     /// The cause that each server process has if SIGKILL ends it, by process id.
     causes: BTreeMap<u32, Cause>,
     /// The ids of the processes whose end is recorded.
@@ -30,11 +60,26 @@ pub(super) struct Recorder<'j> {
 impl<'j> Recorder<'j> {
     pub(super) fn new(journal: &'j mut Journal) -> Recorder<'j> {
         journal.has_all_exits = true;
-        Recorder { journal, causes: BTreeMap::new(), ended: BTreeSet::new() }
+        Recorder {
+            journal,
+            position: Position::Start,
+            causes: BTreeMap::new(),
+            ended: BTreeSet::new(),
+        }
     }
 
     pub(super) fn journal(&mut self) -> &mut Journal {
         self.journal
+    }
+
+    /// Records that a line begins. Its step begins later, once the earlier lines have had their
+    /// effects.
+    pub(super) fn begin_line(&mut self, number: usize) {
+        self.position = Position::At(number);
+    }
+
+    pub(super) fn end_line(&mut self, number: usize) {
+        self.position = Position::After(number);
     }
 
     /// Begins the step of a line.
@@ -66,7 +111,9 @@ impl<'j> Recorder<'j> {
         };
         match (command, outcome) {
             (Command::Send { client, text }, Outcome::Done) => {
-                self.journal.record_message(*client, text);
+                if let Some(request) = room.last_request(*client) {
+                    self.journal.record_message(*client, request, text);
+                }
             }
             (Command::Crash(nodes), Outcome::Done) => {
                 nodes.iter().for_each(|node| expect_kill(*node, Cause::Crash { step }));
@@ -117,10 +164,38 @@ impl<'j> Recorder<'j> {
         }
     }
 
-    /// Records the end of the run. `why` begins the sentence.
-    pub(super) fn record_end(mut self, room: Option<&mut Room>, why: &str) {
+    /// Records the end of the run.
+    pub(super) fn record_end(mut self, room: Option<&mut Room>, end: &Result<End, Error>) {
+        let earlier_exits = self.journal.exits.len();
         self.record_exits(room);
-        self.journal.record_end(&format!("{why}, so the run ends here."));
+        if let Ok(End::Interrupted) = end {
+            // Ctrl-C also stops the servers, and some may have been faster than the master.
+            let is_by_signal = |exit: &mut Exit| matches!(exit.cause, Cause::Other(_));
+            self.journal.exits.extract_if(earlier_exits.., is_by_signal).for_each(drop);
+        }
+        let position = self.position;
+        let failure = match end {
+            Ok(End::Finished) => {
+                return self.journal.record_end("The script has finished, so the run ends here.");
+            }
+            Ok(End::Interrupted) => format!("The script was interrupted {position}."),
+            Ok(End::OutputClosed) => format!(
+                "The script was stopped {position}, because standard output was closed (for \
+                 example, by a test runner that timed out)."
+            ),
+            // An invalid line may be reported only when a later line begins an experiment.
+            Err(Error::Script { line, report, .. }) => {
+                format!("The script failed at line {line}: {report}.")
+            }
+            // The page shows both values, so it omits the advice on how to see them.
+            Err(Error::Forked(slot)) => format!(
+                "The script failed {position}: the servers decided two different values in slot \
+                 {slot}."
+            ),
+            Err(error) => format!("The script failed {position}: {error}."),
+        };
+        self.journal.record_end(&format!("{failure} The run ends here."));
+        self.journal.failure = Some(failure);
     }
 
     fn record_exits(&mut self, room: Option<&mut Room>) {
@@ -130,10 +205,11 @@ impl<'j> Recorder<'j> {
                 && let Some(process) = room.cluster.process_id(node)
                 && self.ended.insert(process)
             {
-                let cause = match self.causes.remove(&process) {
-                    Some(cause) if status.signal() == Some(Signal::KILL.as_raw()) => cause,
-                    _ if room.has_refused(node) => {
-                        Cause::LostData { error: exit_error(&room.cluster.log(node)).to_owned() }
+                let cause = match (self.causes.remove(&process), status.code()) {
+                    (Some(cause), _) if status.signal() == Some(Signal::KILL.as_raw()) => cause,
+                    (_, Some(code @ 1..)) => {
+                        let message = exit_error(&room.cluster.log(node)).to_owned();
+                        Cause::Error { code, message }
                     }
                     _ => Cause::Other(status),
                 };

@@ -26,6 +26,7 @@ use super::disks::{self, TrackedDisks};
 use super::parse::{Command, DiskFault, Experiment};
 use super::{Options, streams};
 use crate::cluster::{Cluster, ELECTION_DEFAULT};
+use crate::node::trace::annotation::RequestId;
 use crate::paxos::{NodeId, ScriptOrder, Slot};
 use crate::tools::local::driven::Driven;
 use crate::tools::local::journal::{self, Journal};
@@ -104,8 +105,8 @@ pub(crate) enum Error {
     #[error("{0}")]
     Client(io::Error),
     /// A line of an experiment is invalid, or cannot be executed in the current state.
-    #[error("{0}")]
-    Script(String),
+    #[error("{script}: line {line}: {report}")]
+    Script { script: String, line: usize, report: String },
     /// A wait cannot end, for this reason. The caller adds the line, and returns `Script`.
     #[error("{0}")]
     Stuck(String),
@@ -269,6 +270,11 @@ impl Room {
     /// Returns the clients that the script has not crashed.
     fn running_clients(&self) -> Vec<usize> {
         (0..self.clients.len()).filter(|client| !self.crashed_clients.contains(client)).collect()
+    }
+
+    /// Returns the request that carries a client's last message.
+    pub(super) fn last_request(&self, client: usize) -> Option<RequestId> {
+        self.clients.get(client)?.last_request()
     }
 
     async fn send(&mut self, client: usize, text: Vec<u8>) -> Result<(), Error> {

@@ -121,7 +121,8 @@ mod tests {
             let mut values = Vec::new();
             for (slot, (text, moderation)) in (0..).map(Slot).zip(log) {
                 let text = text.to_owned();
-                let value = Value { slot, ballot: None, text, moderation: Some(moderation) };
+                let moderation = Some(moderation);
+                let value = Value { slot, ballot: None, text, moderation, request: None };
                 commands.add(&value);
                 values.push(value);
             }

@@ -18,7 +18,7 @@ use super::recorder::{DOWN, Recorder};
 use super::trace_file::{Event, TraceFile};
 use super::traces::Error;
 use super::{narration, texts};
-use crate::node::trace::annotation::{self, Annotation, Details, Value};
+use crate::node::trace::annotation::{Annotation, Details, Value};
 use crate::node::trace::{Line, Sent, Written};
 use crate::paxos::{AcceptorState, NodeId, Slot};
 use crate::services::table;
@@ -54,8 +54,8 @@ struct Merge {
     steps: usize,
     /// The nodes that have started at least once.
     started: BTreeSet<NodeId>,
-    /// The nodes whose last process has refused to run, each with its error.
-    refusals: BTreeMap<NodeId, String>,
+    /// The nodes whose last process has failed, each with a sentence for the outcome.
+    failed_nodes: BTreeMap<NodeId, String>,
     /// The number of the last recorded line of the script.
     script_line: Option<usize>,
     /// The last process of each node, until its exit is recorded.
@@ -83,7 +83,7 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
     let mut overview = Overview::new(roles.len());
     for message in &journal.messages {
         let text = texts::line(message.client.to_string().as_bytes(), &message.text);
-        overview.expect_message(message.line, text);
+        overview.expect_message(message.line, message.request, text);
     }
     let mut merge = Merge {
         begin_us,
@@ -95,7 +95,7 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
         journal,
         steps: 0,
         started: BTreeSet::new(),
-        refusals: BTreeMap::new(),
+        failed_nodes: BTreeMap::new(),
         script_line: None,
         processes: BTreeMap::new(),
     };
@@ -110,18 +110,15 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
         merge.folding.add(&merge.recorder.take(us));
     }
     merge.record_journal(u64::MAX);
-    let Merge { mut folding, mut overview, mut recorder, refusals, .. } = merge;
+    let Merge { mut folding, mut overview, mut recorder, failed_nodes, journal, .. } = merge;
     folding.add(&recorder.take(u64::MAX));
     overview.explain_all();
-    let running = recorder.running();
-    let has_cut_links = running.iter().any(|node| !recorder.cut_from(*node).is_empty());
     let outcome = overview.outcome(&Ending {
-        running,
+        failure: journal.failure,
+        nodes: recorder.connectivity(),
         leader: recorder.leader(),
-        has_cut_links,
-        stalled: recorder.with_disk_fault(DiskFault::Stalled),
         ignoring_fsync: recorder.with_disk_fault(DiskFault::IgnoresFsync),
-        refusals,
+        failed_nodes,
     });
     Ok(Run { begin_us, steps: folding.finish(), overview, outcome })
 }
@@ -171,13 +168,17 @@ impl Merge {
             Some(Cause::Crash { step } | Cause::Bomb { step } | Cause::PowerCut { step }) => {
                 Some(us.max(self.journal.steps[step].us).min(restart_us.unwrap_or(u64::MAX)))
             }
-            Some(Cause::LostData { .. } | Cause::Other(_)) => Some(us),
+            Some(Cause::Error { .. } | Cause::Other(_)) => Some(us),
             None => restart_us.map(|_| us),
         };
         Ok(())
     }
 
-    fn record_annotation(&mut self, us: u64, node: NodeId, annotation: Annotation) {
+    fn record_annotation(&mut self, us: u64, node: NodeId, mut annotation: Annotation) {
+        if let Annotation::ScriptedStepDown = annotation {
+            let reason = self.recorder.connectivity().step_down_reason(node);
+            annotation = Annotation::StepDown(reason.to_owned());
+        }
         let was_taking_over = self.recorder.is_taking_over();
         self.recorder.record_annotation(us, node, &annotation);
         if was_taking_over || matches!(annotation, Annotation::Fault(_) | Annotation::StepDown(_)) {
@@ -198,7 +199,7 @@ impl Merge {
             let has_parent = self.journal.end_us.is_some();
             let is_watched = has_parent && (is_first || self.journal.has_all_exits);
             self.processes.insert(node, Process { cause, is_watched, ..Process::default() });
-            self.refusals.remove(&node);
+            self.failed_nodes.remove(&node);
         }
         if let Line::Lost(sent) = line
             && let Some(process) = self.processes.get_mut(&node)
@@ -286,14 +287,22 @@ impl Merge {
         for exit in exits {
             let process = Process { cause: Some(exit.cause), ..Process::default() };
             self.recorder.add_sentence(exit.noticed_us, exit_sentence(exit.node, &process));
-            self.keep_refusal(exit.node, process);
+            self.record_node_failure(exit.node, &process);
         }
     }
 
-    fn keep_refusal(&mut self, node: NodeId, process: Process) {
-        if let Some(Cause::LostData { error }) = process.cause {
-            self.refusals.insert(node, error);
-        }
+    /// Keeps an exit for the outcome, unless the script or the user has asked for it.
+    fn record_node_failure(&mut self, node: NodeId, process: &Process) {
+        let how = match &process.cause {
+            Some(Cause::Error { code, message }) => {
+                format!("exited with status {code}. {}", narration::error(message))
+            }
+            Some(Cause::Other(status)) if !status.success() && !is_kill(*status) => {
+                format!("failed ({status}).")
+            }
+            _ => return,
+        };
+        self.failed_nodes.insert(node, format!("Node {} {how}", node.0));
     }
 
     fn record_exits(&mut self, until_us: u64) {
@@ -303,7 +312,7 @@ impl Merge {
             && let Some(process) = self.processes.remove(&node)
         {
             self.end(us, node, exit_sentence(node, &process));
-            self.keep_refusal(node, process);
+            self.record_node_failure(node, &process);
         }
     }
 
@@ -347,11 +356,8 @@ impl Merge {
 /// Returns the votes in the log of a node that runs the master's service.
 fn chat_votes(log: &AcceptorState) -> Vec<Value> {
     let text_of = texts::for_replay(table::DEFAULT);
-    let votes = log.votes(Slot(0)).map(|(slot, vote)| {
-        let description = annotation::describe(&vote.command, text_of);
-        Value { slot, ballot: vote.ballot, text: description.text, moderation: None }
-    });
-    votes.collect()
+    let votes = log.votes(Slot(0));
+    votes.map(|(slot, vote)| Value::of(slot, vote.ballot, &vote.command, text_of)).collect()
 }
 
 fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
@@ -362,10 +368,9 @@ fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
             format!("A scripted crash kills node {node}.{}", unsent(&process.unsent))
         }
         Some(Cause::PowerCut { .. }) => format!("Node {node} loses power."),
-        Some(Cause::LostData { error }) => format!(
-            "Node {node} exits, because its disk has lost fsynced data. {}",
-            narration::error(error)
-        ),
+        Some(Cause::Error { code, message }) => {
+            format!("Node {node} exits with status {code}. {}", narration::error(message))
+        }
         Some(Cause::Other(status)) => format!("Node {node} {}.", ending(*status)),
     }
 }
@@ -381,9 +386,15 @@ pub(crate) fn unsent(messages: &[Sent]) -> String {
 }
 
 fn ending(status: ExitStatus) -> String {
-    match status.signal() {
-        Some(signal) if signal == Signal::KILL.as_raw() => "is killed".to_owned(),
-        None if status.success() => "is stopped".to_owned(),
-        _ => format!("fails ({status})"),
+    if is_kill(status) {
+        "is killed".to_owned()
+    } else if status.success() {
+        "is stopped".to_owned()
+    } else {
+        format!("fails ({status})")
     }
+}
+
+fn is_kill(status: ExitStatus) -> bool {
+    status.signal() == Some(Signal::KILL.as_raw())
 }

@@ -12,7 +12,7 @@ mod rows;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::node::trace::Line;
-use crate::node::trace::annotation::{Annotation, Details, Value};
+use crate::node::trace::annotation::{Annotation, Details, RequestId, Value};
 use crate::node::trace::wording::step_down_reason;
 use crate::paxos::{Ballot, NodeId, Slot, Takeover};
 use losses::{Loss, Losses};
@@ -77,20 +77,34 @@ struct End {
     sentence: String,
 }
 
+/// The content of a slot. The text alone does not identify a request: it is shortened, and a
+/// client may send it twice.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Content {
+    request: Option<RequestId>,
+    text: String,
+}
+
+impl Content {
+    fn of(value: &Value) -> Content {
+        Content { request: value.request, text: value.text.clone() }
+    }
+}
+
 /// What has happened in one slot.
 #[derive(Debug, Default)]
 struct History {
     /// The proposals in the order of their ballots. After a loss of fsynced data, ballots may
     /// repeat or go down, so later proposals follow the earlier ones.
     proposals: Vec<Proposal>,
-    /// The text that each disk holds, or claims to hold.
-    stored: BTreeMap<NodeId, String>,
+    /// The content that each disk holds, or claims to hold.
+    stored: BTreeMap<NodeId, Content>,
 }
 
 #[derive(Debug)]
 struct Proposal {
     ballot: Ballot,
-    text: String,
+    content: Content,
     step: u64,
     /// The number of earlier power failures of disks that ignored fsync.
     era: usize,
@@ -114,8 +128,8 @@ impl Overview {
     }
 
     /// Records that this line of the script sends a message, which a slot should hold in the end.
-    pub(super) fn expect_message(&mut self, line: usize, text: String) {
-        self.messages.add(line, text);
+    pub(super) fn expect_message(&mut self, line: usize, request: RequestId, text: String) {
+        self.messages.add(line, Content { request: Some(request), text });
     }
 
     pub(super) fn record_annotation(&mut self, when: When, node: NodeId, annotation: Annotation) {
@@ -217,18 +231,19 @@ impl Overview {
     }
 
     fn add_proposals(&mut self, when: When, values: &[Value]) {
-        for Value { slot, ballot, text, .. } in values {
+        for value @ Value { slot, ballot, .. } in values {
             let Some(ballot) = *ballot else { continue };
             if self.table.rows.back().is_some_and(|row| *slot <= row.last) {
                 continue;
             }
             let era = self.losses.era;
+            let content = Content::of(value);
             let proposals = &mut self.slots.entry(*slot).or_default().proposals;
-            if !proposals.iter().any(|it| it.ballot == ballot && it.text == *text) {
+            if !proposals.iter().any(|it| it.ballot == ballot && it.content == content) {
                 let at = proposals.partition_point(|it| (it.era, it.ballot) <= (era, ballot));
                 let proposal = Proposal {
                     ballot,
-                    text: text.clone(),
+                    content,
                     step: when.step,
                     era,
                     voters: BTreeSet::new(),
@@ -255,20 +270,18 @@ impl Overview {
         let quorum = self.quorum();
         for vote in votes {
             let Some(history) = self.slots.get_mut(&vote.slot) else { continue };
-            history.stored.insert(node, vote.text.clone());
-            for proposal in history.proposals.iter_mut().filter(|it| it.text == vote.text) {
-                let is_voter = vote.ballot == Some(proposal.ballot);
-                if is_voter {
+            let content = Content::of(vote);
+            for proposal in history.proposals.iter_mut().filter(|it| it.content == content) {
+                if vote.ballot == Some(proposal.ballot) {
                     proposal.voters.insert(node);
                 }
                 if proposal.voters.len() >= quorum {
                     proposal.decided_step.get_or_insert(when.step);
                 }
-                // A running node may have kept the value in memory.
-                if is_voter || vote.ballot.is_none() {
-                    proposal.loss = None;
-                }
+                // A running node or a client may have kept the value in memory.
+                proposal.loss = None;
             }
+            history.stored.insert(node, content);
         }
     }
 }

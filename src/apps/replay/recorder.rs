@@ -16,6 +16,7 @@ use std::mem;
 use std::ops::Range;
 
 use super::actions::{Action, MessageSummary, is_routine};
+use super::connectivity::Connectivity;
 use super::links::{Links, SentMessage};
 use super::moment::{DiskFault, Moment, Sent, State, What};
 use super::narration::{self, Phrase};
@@ -175,6 +176,10 @@ impl Recorder {
             for packet in self.links.lose(node) {
                 self.push(t, node, What::Lost(packet));
             }
+            // Only the process drops messages, and a node that is down cannot report a repair.
+            if !mem::take(&mut self.node(node).cut).is_empty() {
+                self.push(t, node, What::Cut(Vec::new()));
+            }
             let known = self.node(node);
             (known.role, known.is_paused, known.turn) = (DOWN, false, None);
         }
@@ -218,12 +223,6 @@ impl Recorder {
             self.show_role(t, node);
         }
         self.know(t, node, started.applied);
-        // A link that was cut by an order to the node is whole again in its new process.
-        let known = self.node(node);
-        if !known.cut.is_empty() {
-            known.cut.clear();
-            self.push(t, node, What::Cut(Vec::new()));
-        }
     }
 
     fn record(&mut self, us: u64, node: NodeId, written: &Written) {
@@ -389,13 +388,19 @@ impl Recorder {
             .max_by_key(|node| self.nodes[usize::from(node.0)].disk.promised())
     }
 
-    /// Returns the nodes whose processes run.
-    pub(super) fn running(&self) -> Vec<NodeId> {
+    /// Returns the nodes whose processes run, and their faults.
+    pub(super) fn connectivity(&self) -> Connectivity {
         let runs = |node: &NodeId| {
             let known = &self.nodes[usize::from(node.0)];
             known.role != DOWN && known.has_trace
         };
-        self.ids().into_iter().filter(runs).collect()
+        let cut_links = |node| self.cut_from(node).iter().map(move |peer| (node, *peer));
+        Connectivity {
+            members: self.nodes.len(),
+            running: self.ids().into_iter().filter(runs).collect(),
+            stalled: self.with_disk_fault(DiskFault::Stalled),
+            cut: self.ids().into_iter().flat_map(cut_links).collect(),
+        }
     }
 
     /// Returns the peers to which a node drops all messages.

@@ -124,7 +124,9 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
             Failure::new(Status::Usage, error)
         }
         master::Error::System(error) => Failure::system(&error),
-        master::Error::Script(_) | master::Error::Stuck(_) => Failure::new(Status::Usage, error),
+        master::Error::Script { .. } | master::Error::Stuck(_) => {
+            Failure::new(Status::Usage, error)
+        }
         master::Error::Servers(_) | master::Error::Forked(..) => {
             Failure::new(Status::Unavailable, error)
         }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::Line;
 use crate::node::node_message::NodeMessage;
 use crate::paxos::{
-    Ballot, Command, Envelope, Message, NodeId, Observed, Record, Replica, Run, Slot, Takeover,
+    Ballot, ClientId, Command, Envelope, Message, NodeId, Observed, Record, Replica, RequestNumber,
+    Run, Slot, Takeover,
 };
 use crate::stand_in;
 use crate::wire::codec;
@@ -54,6 +55,8 @@ pub(crate) enum Annotation {
     Takeover(Takeover),
     /// The node stops leading, for this reason. Its new role follows.
     StepDown(String),
+    /// Like `StepDown`, on the order of a script. The node does not know the reason.
+    ScriptedStepDown,
     /// The node has another role than that of a leader, and has promised this ballot.
     Role(Role, Option<Ballot>),
     /// The node is about to handle a peer's message.
@@ -155,6 +158,30 @@ pub(crate) struct Value {
     pub(crate) text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) moderation: Option<Moderation>,
+    /// The request in the command. Different requests can have the same text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) request: Option<RequestId>,
+}
+
+/// The identity of a client's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RequestId {
+    pub(crate) session: ClientId,
+    pub(crate) number: RequestNumber,
+}
+
+impl Value {
+    pub(crate) fn of(
+        slot: Slot,
+        ballot: Option<Ballot>,
+        command: &Command,
+        text_of: TextOf,
+    ) -> Value {
+        let Description { text, moderation } = describe(command, text_of);
+        let request =
+            command.request().map(|it| RequestId { session: it.client, number: it.number });
+        Value { slot, ballot, text, moderation, request }
+    }
 }
 
 impl Details {
@@ -180,10 +207,7 @@ impl Details {
 
 /// Returns the commands of an event, if its kind has any.
 fn values(observed: Observed<'_>, text_of: TextOf) -> Option<Vec<Value>> {
-    let value = |slot, ballot, command: &Command| {
-        let Description { text, moderation } = describe(command, text_of);
-        Value { slot, ballot, text, moderation }
-    };
+    let value = |slot, ballot, command: &Command| Value::of(slot, ballot, command, text_of);
     let consecutive = |first: Slot, ballot, commands: &[Command]| {
         let slots = (first.0..).map(Slot).zip(commands);
         last(slots.collect(), |(slot, command)| value(slot, ballot, command))

@@ -15,7 +15,8 @@ use tokio::net::unix::pipe;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::process::Process;
-use crate::paxos::{ClientId, Slot};
+use crate::node::trace::annotation::RequestId;
+use crate::paxos::{ClientId, RequestNumber, Slot};
 use crate::wire::codec;
 use crate::wire::frame::BODY_BYTES_MAX;
 
@@ -75,6 +76,10 @@ pub struct Driven {
     orders: FramedWrite<pipe::Sender, LengthDelimitedCodec>,
     answers: FramedRead<pipe::Receiver, LengthDelimitedCodec>,
     asked: u64,
+    /// The client's session, once it has reported its state.
+    session: Option<ClientId>,
+    /// The number of messages that it was ordered to send.
+    sent: u64,
     process: Process,
 }
 
@@ -89,6 +94,8 @@ impl Driven {
             orders: FramedWrite::new(orders, frames()),
             answers: FramedRead::new(answers, frames()),
             asked: 0,
+            session: None,
+            sent: 0,
             process,
         })
     }
@@ -102,7 +109,14 @@ impl Driven {
         if text.len() > TEXT_BYTES_MAX {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+        self.sent += 1;
         self.send_order(&Drive::Send(text)).await
+    }
+
+    /// Returns the request that carries the last message, unless the session is still unknown. The
+    /// client makes no other requests, and numbers its messages from 1.
+    pub(crate) fn last_request(&self) -> Option<RequestId> {
+        Some(RequestId { session: self.session?, number: RequestNumber(self.sent) })
     }
 
     /// Waits until all messages sent so far have reached a leader's queue. Returns false if
@@ -130,11 +144,13 @@ impl Driven {
     /// If the client is gone.
     pub async fn sync(&mut self) -> io::Result<State> {
         let id = self.ask(Drive::Sync).await?;
-        self.answer(|answer| match answer {
+        let waiting = self.answer(|answer| match answer {
             Driving::State(to, state) if to == id => Some(state),
             Driving::HandedOver(_) | Driving::State(..) | Driving::Log { .. } => None,
-        })
-        .await
+        });
+        let state = waiting.await?;
+        self.session = Some(state.session);
+        Ok(state)
     }
 
     /// Asks for the chat log. [`log_piece`](Driven::log_piece) returns its pieces.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::node::trace::annotation::RequestId;
 use crate::paxos::{AcceptorState, NodeId};
 use crate::storage::disk::mode;
 use crate::text::terminal::harmless;
@@ -31,6 +32,8 @@ pub(crate) struct Journal {
     pub(crate) has_all_exits: bool,
     /// The time after which nodes only shut down.
     pub(crate) end_us: Option<u64>,
+    /// A sentence that says where and why the script has failed or was interrupted.
+    pub(crate) failure: Option<String>,
 }
 
 #[derive(Debug)]
@@ -72,6 +75,7 @@ pub(crate) struct ScriptLine {
 pub(crate) struct ScriptMessage {
     pub(crate) line: usize,
     pub(crate) client: usize,
+    pub(crate) request: RequestId,
     /// The start of the text, with more bytes than the page shows.
     pub(crate) text: Vec<u8>,
 }
@@ -93,9 +97,9 @@ pub(crate) enum Cause {
     Bomb { step: usize },
     /// The parent cut the node's power, at the step with this index.
     PowerCut { step: usize },
-    /// The node exited with this error, because its disk had ignored fsync, and then lost power.
-    LostData { error: String },
-    /// The parent had no part in it.
+    /// The node exited by itself, with this status and this error message.
+    Error { code: i32, message: String },
+    /// The parent had no part in it, and knows only the status.
     Other(ExitStatus),
 }
 
@@ -113,10 +117,10 @@ impl Journal {
     }
 
     /// Records that the line of the last step has sent a message.
-    pub(crate) fn record_message(&mut self, client: usize, text: &[u8]) {
+    pub(crate) fn record_message(&mut self, client: usize, request: RequestId, text: &[u8]) {
         if let Some(Step { command: Some(command), .. }) = self.steps.last() {
             let text = text[..text.len().min(TEXT_BYTES_MAX)].to_vec();
-            self.messages.push(ScriptMessage { line: command.number, client, text });
+            self.messages.push(ScriptMessage { line: command.number, client, request, text });
         }
     }
 

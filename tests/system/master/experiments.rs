@@ -126,7 +126,7 @@ fn refusal() -> Result<(), Failed> {
         "The disk of node 2 now ignores fsync.",
         "Node 2 loses power.",
         "The disk of node 2 holds these messages",
-        "Node 2 exits, because its disk has lost",
+        "Node 2 exits with status 74.",
         "The disk of node 1 stalls",
     ];
     check_page(&page, &texts)

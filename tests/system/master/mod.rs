@@ -7,6 +7,7 @@ mod failures;
 mod grade;
 mod input;
 mod model;
+mod outcomes;
 mod partitions;
 mod process;
 mod random_scripts;
@@ -25,6 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         grade::tests(),
         input::tests(),
         model::tests(),
+        outcomes::tests(),
         partitions::tests(),
         process::tests(),
         random_scripts::tests(),

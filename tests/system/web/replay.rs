@@ -18,6 +18,7 @@ use crate::support::{PROGRAM, Run, TIMEOUT, data, exit, indelible};
 mod grid;
 
 mod disk_faults;
+mod rows;
 
 use grid::{Grid, Node};
 
@@ -44,6 +45,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         }),
     ];
     tests.extend(disk_faults::tests());
+    tests.extend(rows::tests());
     tests
 }
 

@@ -17,7 +17,7 @@ use crate::tools::local::LocalCluster;
 
 impl Room {
     /// Returns whether a server has exited because its disk has lost fsynced data.
-    pub(in crate::apps::master) fn has_refused(&mut self, node: NodeId) -> bool {
+    fn has_refused(&mut self, node: NodeId) -> bool {
         self.disks.as_ref().is_some_and(|disks| disks.has_refused(&mut self.cluster, node))
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::rows::SlotRow;
-use super::{History, Overview, Proposal, SLOTS_MAX, Term, When};
+use super::{Content, History, Overview, Proposal, SLOTS_MAX, Term, When};
 use crate::apps::replay::narration::{self, capital, promises, quoted};
 use crate::node::trace::annotation::{NOOP, Value};
 use crate::node::trace::wording::command_label;
@@ -54,24 +54,30 @@ impl Overview {
             for slot in (first..=proposed.0).map(Slot) {
                 let row =
                     SlotRow { violations: self.record_violations(slot), ..self.slot_row(slot) };
-                if let Some(value) = &row.value {
-                    self.messages.on_decision(value);
-                }
+                let decisions = self.decisions(slot).into_iter();
+                let decided: Vec<Content> = decisions.map(|it| it.content.clone()).collect();
+                decided.iter().for_each(|content| self.messages.on_decision(content));
                 self.table.push(row);
             }
             self.slots.remove(&proposed);
         }
     }
 
-    fn slot_row(&self, slot: Slot) -> SlotRow {
-        let none = History::default();
-        let history = self.slots.get(&slot).unwrap_or(&none);
-        let proposals = &history.proposals;
+    /// Returns the proposals that have decided a slot. Paxos allows at most one.
+    fn decisions(&self, slot: Slot) -> Vec<&Proposal> {
+        let Some(history) = self.slots.get(&slot) else { return Vec::new() };
         let mut decisions = history.decisions();
         if decisions.is_empty() && slot < self.decided {
             // The traces lack the votes of a node that was started without recording.
-            decisions.extend(proposals.last());
+            decisions.extend(history.proposals.last());
         }
+        decisions
+    }
+
+    fn slot_row(&self, slot: Slot) -> SlotRow {
+        let none = History::default();
+        let proposals = &self.slots.get(&slot).unwrap_or(&none).proposals;
+        let decisions = self.decisions(slot);
         let decision = decisions.last().copied();
         let first = proposals.first();
         let mut lines = Vec::new();
@@ -100,7 +106,8 @@ impl Overview {
             let origin = self.origin(slot, proposal, at > 0);
             lines.push(format!("{origin} {}", votes(proposal, &decisions)));
             // Proposals of one value share their losses.
-            let shares_loss = |it: &Proposal| it.text == proposal.text && !it.lost_by.is_empty();
+            let shares_loss =
+                |it: &Proposal| it.content == proposal.content && !it.lost_by.is_empty();
             if !proposals[at + 1..].iter().any(shares_loss) {
                 lines.extend(self.describe_loss(proposal));
             }
@@ -109,7 +116,7 @@ impl Overview {
             t: first.map(|proposal| proposal.step),
             first: slot,
             last: slot,
-            value: decision.map(|proposal| command_label(&proposal.text)),
+            value: decision.map(|proposal| command_label(&proposal.content.text)),
             ballot: decision.map(|proposal| proposal.ballot.to_string()),
             last_value: None,
             why: lines.join("\n"),
@@ -145,11 +152,12 @@ impl Overview {
     fn origin(&self, slot: Slot, proposal: &Proposal, is_later: bool) -> String {
         let ballot = proposal.ballot;
         let leader = format!("node {}", ballot.node.0);
-        let value = quoted(&proposal.text);
+        let value = quoted(&proposal.content.text);
         let Some(term) = self.term(proposal) else {
             return format!("In ballot {ballot}, {leader} proposed {value}.");
         };
-        let reporters = term.reporters(|vote| vote.slot == slot && vote.text == proposal.text);
+        let reporters =
+            term.reporters(|vote| vote.slot == slot && Content::of(vote) == proposal.content);
         let all = promises(&term.takeover.promised_by);
         let nothing = match term.reporters(|vote| vote.slot == slot).is_empty() {
             true => format!("{all} reported no vote for this slot"),
@@ -160,7 +168,7 @@ impl Overview {
             format!("In ballot {ballot}, {leader} was free to propose {value}, because {nothing}.")
         } else if is_free {
             format!("In ballot {ballot}, {leader} proposed {value}.")
-        } else if reporters.is_empty() && proposal.text == NOOP {
+        } else if reporters.is_empty() && proposal.content.text == NOOP {
             format!(
                 "In ballot {ballot}, {leader} filled the slot with {value}: {nothing}. An empty \
                  slot would block all later slots."
@@ -182,7 +190,7 @@ fn votes(proposal: &Proposal, decisions: &[&Proposal]) -> String {
     let names = narration::nodes(&voters);
     let voted = format!("{} voted for this value.", capital(&names));
     let follows = |it: &&Proposal| (it.era, it.ballot) < (proposal.era, proposal.ballot);
-    let confirms = decisions.iter().any(|it| follows(it) && it.text == proposal.text);
+    let confirms = decisions.iter().any(|it| follows(it) && it.content == proposal.content);
     match decisions.iter().position(|it| std::ptr::eq(*it, proposal)) {
         Some(_) if proposal.decided_step.is_none() => {
             "This value was decided, but some of the votes were not recorded.".to_owned()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::outcome::{Finding, first_few};
 use super::rows::Violation;
-use super::{History, Overview, Proposal, When};
+use super::{Content, History, Overview, Proposal, When};
 use crate::apps::replay::narration::{self, capital, quoted};
 use crate::node::trace::annotation::Value;
 use crate::paxos::{NodeId, Slot};
@@ -53,11 +53,11 @@ impl Overview {
         // Any other disk keeps what it has confirmed, and may hold a newer vote as well.
         if self.losses.ignoring_fsync.remove(&node) {
             self.losses.era += 1;
-            let kept: BTreeMap<Slot, &String> =
-                votes.iter().map(|it| (it.slot, &it.text)).collect();
+            let kept: BTreeMap<Slot, Content> =
+                votes.iter().map(|it| (it.slot, Content::of(it))).collect();
             for (slot, history) in self.slots.range_mut(trimmed..) {
                 let loss = Loss { step: when.step, was_acknowledged: *slot < self.decided };
-                if history.roll_back(node, kept.get(slot).copied(), loss) {
+                if history.roll_back(node, kept.get(slot), loss) {
                     lost.push(*slot);
                 }
             }
@@ -79,17 +79,23 @@ impl Overview {
         for (at, decision) in decisions.iter().enumerate() {
             if at > 0 {
                 violations.push(Violation { t: decision.decided_step, text: "decided twice" });
-                // The row itself has only the last value.
-                self.messages.on_decision(&decisions[at - 1].text);
             }
             let Some(loss) = decision.loss else { continue };
             violations.push(Violation { t: Some(loss.step), text: "lost" });
-            if loss.was_acknowledged && self.messages.has(&decision.text) {
-                self.losses.messages.push(format!("{} (slot {slot})", quoted(&decision.text)));
+            if loss.was_acknowledged
+                && let Some(line) = self.messages.line(&decision.content)
+            {
+                let text = quoted(&decision.content.text);
+                self.losses.messages.push(format!("{text} (line {line}, slot {slot})"));
             }
         }
         if decisions.len() > 1 {
-            let values: Vec<String> = decisions.iter().map(|it| quoted(&it.text)).collect();
+            // The texts may look the same.
+            let name = |Proposal { content, .. }: &Proposal| match self.messages.line(content) {
+                Some(line) => format!("{} from line {line}", quoted(&content.text)),
+                None => quoted(&content.text),
+            };
+            let values: Vec<String> = decisions.into_iter().map(name).collect();
             self.losses.conflicts.push(format!("slot {slot} ({})", values.join(", and then ")));
         }
         violations.sort_by_key(|violation| violation.t);
@@ -104,7 +110,9 @@ impl Overview {
         }
         let effect = match proposal.loss {
             None => "",
-            Some(loss) if loss.was_acknowledged && self.messages.has(&proposal.text) => {
+            Some(loss)
+                if loss.was_acknowledged && self.messages.line(&proposal.content).is_some() =>
+            {
                 " No other disk held it, so an acknowledged message was lost."
             }
             Some(_) => " No other disk held it.",
@@ -149,22 +157,18 @@ impl History {
     pub(super) fn decisions(&self) -> Vec<&Proposal> {
         let mut decided: Vec<&Proposal> =
             self.proposals.iter().filter(|it| it.decided_step.is_some()).collect();
-        // A client resends only unacknowledged messages, so an equal text is then a new message.
-        let is_gone = |it: &Proposal| it.loss.is_some_and(|loss| loss.was_acknowledged);
-        decided.dedup_by(|later, earlier| {
-            later.text == earlier.text && (later.loss.is_some() || !is_gone(earlier))
-        });
+        decided.dedup_by(|later, earlier| later.content == earlier.content);
         decided
     }
 
-    /// Records that a node's disk holds only the text `kept`. Returns whether it has lost one.
-    fn roll_back(&mut self, node: NodeId, kept: Option<&String>, loss: Loss) -> bool {
+    /// Records that a node's disk holds only `kept`. Returns whether it has lost a value.
+    fn roll_back(&mut self, node: NodeId, kept: Option<&Content>, loss: Loss) -> bool {
         if self.stored.get(&node) == kept {
             return false;
         }
-        let Some(text) = self.stored.remove(&node) else { return false };
-        let was_last = !self.stored.values().any(|other| *other == text);
-        for proposal in self.proposals.iter_mut().filter(|it| it.text == text) {
+        let Some(content) = self.stored.remove(&node) else { return false };
+        let was_last = !self.stored.values().any(|other| *other == content);
+        for proposal in self.proposals.iter_mut().filter(|it| it.content == content) {
             proposal.lost_by.insert(node);
             if was_last {
                 proposal.loss.get_or_insert(loss);

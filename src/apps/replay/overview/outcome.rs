@@ -1,12 +1,13 @@
-//! The outcome of a run: what was lost, who runs at the end, which faults remain, and what is
-//! undecided.
+//! The outcome of a run: why it failed, what was lost, who runs at the end, which faults remain,
+//! and what is undecided.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::Overview;
 use super::rows::SlotRow;
+use super::{Content, Overview};
+use crate::apps::replay::connectivity::Connectivity;
 use crate::apps::replay::narration::{self, capital, quoted};
 use crate::paxos::{NodeId, Slot};
 
@@ -26,25 +27,62 @@ impl Finding {
     }
 }
 
-/// The state of the nodes at the end of a run.
+/// The state of the script and the nodes at the end of a run.
 #[derive(Debug, Default)]
 pub(in crate::apps::replay) struct Ending {
-    pub(in crate::apps::replay) running: Vec<NodeId>,
+    /// A sentence that says where and why the script has failed or was interrupted.
+    pub(in crate::apps::replay) failure: Option<String>,
+    pub(in crate::apps::replay) nodes: Connectivity,
     pub(in crate::apps::replay) leader: Option<NodeId>,
-    pub(in crate::apps::replay) has_cut_links: bool,
-    /// The nodes whose disks are stalled, and those whose disks ignore fsync.
-    pub(in crate::apps::replay) stalled: Vec<NodeId>,
+    /// The nodes whose disks ignore fsync.
     pub(in crate::apps::replay) ignoring_fsync: Vec<NodeId>,
-    /// The nodes that have refused to run after a loss of data, each with its error.
-    pub(in crate::apps::replay) refusals: BTreeMap<NodeId, String>,
+    /// The nodes that are down because of an error, each with a sentence about it.
+    pub(in crate::apps::replay) failed_nodes: BTreeMap<NodeId, String>,
 }
 
 impl Ending {
+    /// Says which nodes run, and whether they can decide anything.
+    fn majority(&self) -> Finding {
+        let nodes @ Connectivity { members, running, stalled, .. } = &self.nodes;
+        let who = match running.len() {
+            0 => "no node is running".to_owned(),
+            1 => format!("{} is running", narration::nodes(running)),
+            _ => format!("{} are running", narration::nodes(running)),
+        };
+        let can_decide = self.leader.is_some_and(|leader| nodes.reaches_majority(leader));
+        let verdict = match self.leader {
+            Some(NodeId(leader)) if can_decide => {
+                format!("That is a majority of the cluster, and node {leader} is the leader")
+            }
+            _ if !nodes.has_running_majority() => {
+                "Without a majority, nothing can be decided".to_owned()
+            }
+            _ if !nodes.has_working_majority() => {
+                "Without a majority of working disks, nothing can be decided".to_owned()
+            }
+            _ if !running.iter().any(|node| nodes.reaches_majority(*node)) => {
+                let disks = if stalled.is_empty() { "" } else { " of working disks" };
+                format!("None of them can reach a majority{disks}, so nothing can be decided")
+            }
+            Some(NodeId(leader)) => format!(
+                "That is a majority of the cluster, but the leader, node {leader}, is cut off from \
+                 it, so requests have to wait"
+            ),
+            None => {
+                "That is a majority of the cluster, but there is no leader, so requests have to \
+                 wait"
+                    .to_owned()
+            }
+        };
+        let text = format!("At the end, {who} ({} of {members}). {verdict}.", running.len());
+        Finding { text, is_bad: !can_decide }
+    }
+
     /// Returns a sentence for each fault that remains.
     fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let disk_faults = [
-            (&self.stalled, "is stalled", "are stalled"),
+            (&self.nodes.stalled, "is stalled", "are stalled"),
             (&self.ignoring_fsync, "ignores fsync", "ignore fsync"),
         ];
         for (nodes, singular, plural) in disk_faults {
@@ -53,61 +91,61 @@ impl Ending {
                 faults.push(format!("{} {fault}.", capital(&narration::disks(nodes))));
             }
         }
-        for (NodeId(node), error) in &self.refusals {
-            faults.push(format!(
-                "Node {node} failed to restart, because its disk had lost fsynced data. {}",
-                narration::error(error)
-            ));
-        }
-        if self.has_cut_links {
+        faults.extend(self.failed_nodes.values().cloned());
+        if !self.nodes.cut.is_empty() {
             faults.push("Some links are still disconnected.".to_owned());
         }
         faults
     }
 }
 
-/// The messages of a script that no slot has decided so far.
+/// The messages that a script has sent.
 #[derive(Debug, Default)]
-pub(super) struct SentMessages {
-    /// The lines of the script that send each text.
-    lines: BTreeMap<String, VecDeque<usize>>,
+pub(super) struct SentMessages(BTreeMap<Content, SentMessage>);
+
+#[derive(Debug)]
+struct SentMessage {
+    line: usize,
+    is_decided: bool,
 }
 
 impl SentMessages {
-    pub(super) fn add(&mut self, line: usize, text: String) {
-        self.lines.entry(text).or_default().push_back(line);
+    pub(super) fn add(&mut self, line: usize, content: Content) {
+        self.0.insert(content, SentMessage { line, is_decided: false });
     }
 
-    /// Whether the script has sent this text, decided or not.
-    pub(super) fn has(&self, text: &str) -> bool {
-        self.lines.contains_key(text)
+    /// Returns the line that has sent this content, if it is a message of the script.
+    pub(super) fn line(&self, content: &Content) -> Option<usize> {
+        self.0.get(content).map(|message| message.line)
     }
 
-    /// Removes the message with this text, if there is one.
-    pub(super) fn on_decision(&mut self, text: &str) {
-        if let Some(lines) = self.lines.get_mut(text) {
-            lines.pop_front();
+    pub(super) fn on_decision(&mut self, content: &Content) {
+        if let Some(message) = self.0.get_mut(content) {
+            message.is_decided = true;
         }
     }
 
-    fn describe(&self) -> Vec<String> {
-        let mut messages = Vec::new();
-        for (text, lines) in &self.lines {
-            messages.extend(lines.iter().map(|line| (*line, text)));
-        }
-        messages.sort_unstable();
-        messages.iter().map(|(line, text)| format!("{} (line {line})", quoted(text))).collect()
+    fn describe_undecided(&self) -> Vec<String> {
+        let undecided = self.0.iter().filter(|(_, message)| !message.is_decided);
+        let by_line: BTreeMap<usize, &str> =
+            undecided.map(|(content, message)| (message.line, &*content.text)).collect();
+        by_line.iter().map(|(line, text)| format!("{} (line {line})", quoted(text))).collect()
     }
 }
 
 impl Overview {
     /// Returns the outcome. Call it after [`Overview::explain_all`].
     pub(in crate::apps::replay) fn outcome(&self, ending: &Ending) -> Vec<Finding> {
-        let mut findings = self.losses.findings();
-        findings.push(self.majority(ending));
+        let mut findings = Vec::from_iter(ending.failure.clone().map(Finding::bad));
+        // The script has ended before it had a cluster.
+        if self.members == 0 {
+            return findings;
+        }
+        findings.extend(self.losses.findings());
+        findings.push(ending.majority());
         findings.extend(ending.faults().into_iter().map(Finding::bad));
         findings.extend(self.undecided_slots());
-        let messages = self.messages.describe();
+        let messages = self.messages.describe_undecided();
         if !messages.is_empty() {
             let text = format!("Sent, but not decided: {}.", first_few(messages));
             findings.push(Finding { text, is_bad: true });
@@ -118,33 +156,6 @@ impl Overview {
             findings.push(Finding { text, is_bad: false });
         }
         findings
-    }
-
-    fn majority(&self, ending: &Ending) -> Finding {
-        let Ending { running, leader, stalled, .. } = ending;
-        let who = match running.len() {
-            0 => "no node is running".to_owned(),
-            1 => format!("{} is running", narration::nodes(running)),
-            _ => format!("{} are running", narration::nodes(running)),
-        };
-        let is_minority = running.len() < self.quorum();
-        let lacks_disks = running.iter().filter(|it| !stalled.contains(it)).count() < self.quorum();
-        let verdict = match leader {
-            _ if is_minority => "Without a majority, nothing can be decided".to_owned(),
-            _ if lacks_disks => {
-                "Without a majority of working disks, nothing can be decided".to_owned()
-            }
-            Some(leader) => {
-                format!("That is a majority of the cluster, and node {} is the leader", leader.0)
-            }
-            None => {
-                "That is a majority of the cluster, but there is no leader, so requests have to \
-                 wait"
-                    .to_owned()
-            }
-        };
-        let text = format!("At the end, {who} ({} of {}). {verdict}.", running.len(), self.members);
-        Finding { text, is_bad: lacks_disks || leader.is_none() }
     }
 
     fn undecided_slots(&self) -> Option<Finding> {

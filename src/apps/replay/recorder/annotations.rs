@@ -19,8 +19,8 @@ impl Recorder {
             Annotation::Role(role, promised) => self.record_role(us, node, *role, *promised),
             Annotation::DecidedBelow(end) => self.record_decision(us, node, *end),
             Annotation::Fault(fault) => self.record_fault(us, node, fault),
-            // Details come with their line.
-            Annotation::Details(_) => {}
+            // Details come with their line. `merge` turns a scripted step-down into a `StepDown`.
+            Annotation::Details(_) | Annotation::ScriptedStepDown => {}
         }
     }
 

@@ -104,7 +104,7 @@ fn a_message_to_a_node_without_a_trace_arrives_in_the_next_step() {
     nodes.feed(0, 0, &started("null"));
     nodes.sends(10_000, 0, 1, r#""Accept","slots":[0,1]"#);
     nodes.0.add_sentence(20_000, "The end.".to_owned());
-    assert_eq!(nodes.0.running(), [NodeId(0)]);
+    assert_eq!(nodes.0.connectivity().running, [NodeId(0)]);
     let moments = nodes.0.take(u64::MAX);
     let sent = step(&moments, 0, |it| matches!(it, What::Sent(_))).expect("an arrow");
     assert_eq!(step(&moments, 1, |it| *it == What::Got(0)), Some(sent + 1));

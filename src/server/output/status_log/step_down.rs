@@ -47,7 +47,7 @@ impl Evidence {
     /// Returns the reason why the leadership in this ballot has ended.
     pub(crate) fn reason(&self, ballot: Ballot, replica: &Replica) -> String {
         if replica.was_ordered_to_end(ballot) {
-            return "the script has stalled its disk or left it without a majority".to_owned();
+            return "the script ordered it to".to_owned();
         }
         let config = replica.config();
         let successor = replica.view().filter(|view| *view > ballot).map(|view| view.node.0);

@@ -91,12 +91,14 @@ impl AnnotatedTrace {
         self.role = role;
         if let Some((ballot, evidence)) = self.leadership.take() {
             let has_same_members = replica.config().configuration() == ballot.configuration();
-            let reason = if role == Role::Candidate && has_same_members {
-                "it needs a new ballot to fill the empty slots".to_owned()
+            let step_down = if replica.was_ordered_to_end(ballot) {
+                Annotation::ScriptedStepDown
+            } else if role == Role::Candidate && has_same_members {
+                Annotation::StepDown("it needs a new ballot to fill the empty slots".to_owned())
             } else {
-                evidence.reason(ballot, replica)
+                Annotation::StepDown(evidence.reason(ballot, replica))
             };
-            self.annotate(&Annotation::StepDown(reason));
+            self.annotate(&step_down);
         }
         match replica.takeover() {
             Some(takeover) => {

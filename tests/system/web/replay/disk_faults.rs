@@ -52,8 +52,8 @@ fn experiment(name: &str) -> Result<String, Failed> {
 }
 
 /// The page of a finished run in a browser.
-struct Replay {
-    browser: Browser,
+pub(super) struct Replay {
+    pub(super) browser: Browser,
     /// What the script has printed.
     output: String,
     _folder: TempDir,
@@ -61,7 +61,7 @@ struct Replay {
 
 impl Replay {
     /// Runs a script, and shows the last step of its page.
-    fn of(script: &str) -> Result<Replay, Failed> {
+    pub(super) fn of(script: &str) -> Result<Replay, Failed> {
         let folder = data()?;
         let path = folder.path().join("run.html");
         let master = Master::start_with(folder.path(), &["--replay", &path.to_string_lossy()])?;
@@ -74,7 +74,7 @@ impl Replay {
     }
 
     /// Returns the texts of the elements that a selector finds, one a line.
-    fn text(&self, selector: &str) -> Result<String, Failed> {
+    pub(super) fn text(&self, selector: &str) -> Result<String, Failed> {
         Ok(texts(&self.browser, selector)?.join("\n"))
     }
 
@@ -88,7 +88,7 @@ impl Replay {
     }
 
     /// Shows the step of the first command with this text.
-    fn go_to(&self, command: &str) -> Result<(), Failed> {
+    pub(super) fn go_to(&self, command: &str) -> Result<(), Failed> {
         let commands = "[...steps.querySelectorAll('.command')]";
         let click = format!("{commands}.find(it => it.textContent.endsWith({command:?})).click()");
         self.browser.run(&click).map(drop)
@@ -103,7 +103,7 @@ fn lost_message() -> Result<(), Failed> {
     assert_eq!(replay.text("#grid tbody")?.matches("after the fault").count(), 0);
     assert_eq!(replay.text("#grid .disputed")?, "lost");
     let cause = "The disks of nodes 0, 1 and 2 ignored fsync, and lost";
-    let lost = "An acknowledged message was lost: “0: after the fault” (slot 1).";
+    let lost = "An acknowledged message was lost: “0: after the fault” (line 8, slot 1).";
     replay.check("#outcome .bad", &[lost, cause])?;
     replay.check("#slots tr:nth-child(2)", &[cause, "an acknowledged message was lost"])?;
     assert!(!replay.text("#slots tr:first-child")?.contains("lost"));
@@ -117,8 +117,8 @@ fn lost_message() -> Result<(), Failed> {
 fn decided_twice() -> Result<(), Failed> {
     let script = experiment("all_disks_ignore_fsync")? + "sendMessage 0 new\nallClear\n";
     let replay = Replay::of(&script)?;
-    let twice = "Slot 1 (“0: after the fault”, and then “0: new”) was decided twice.";
-    replay.check("#outcome .bad", &[twice])?;
+    let twice = ["Slot 1 (“0: after the fault” from", "and then “0: new” from", "decided twice."];
+    replay.check("#outcome .bad", &twice)?;
     assert!(!replay.text("#outcome")?.contains("not decided"));
     replay.check("#slots tr:nth-child(2)", &["so the slot was decided twice"])?;
     assert_eq!(replay.text("#grid .disputed")?, "decided twice");
@@ -132,7 +132,7 @@ fn refusal() -> Result<(), Failed> {
     let replay = Replay::of(&format!("{TRACKED}{rest}"))?;
     let error = "this store is missing Paxos promises or votes";
     let loss = "The disk of node 2 ignored fsync, and lost slot 1";
-    replay.check("#outcome", &["(2 of 3)", "Node 2 failed to restart", error, loss])?;
+    replay.check("#outcome", &["(2 of 3)", "Node 2 exited with status 74", error, loss])?;
     replay.check("#steps .death", &[error])?;
     assert!(!replay.text("main")?.contains("message was lost"));
     assert_eq!(replay.text("#grid .disputed")?, "");

@@ -1,11 +1,12 @@
 //! Tests of the explanations, with the events of three nodes.
 
 use super::*;
+use crate::apps::replay::connectivity::Connectivity;
 use crate::apps::replay::overview::Ending;
-use crate::node::trace::annotation::{Annotation, Details};
+use crate::node::trace::annotation::{Annotation, Details, RequestId};
 use crate::node::trace::{Line, Written};
 use crate::paxos::testing::ballot;
-use crate::paxos::{Ballot, Takeover};
+use crate::paxos::{Ballot, ClientId, RequestNumber, Takeover};
 
 const WHEN: When = When { step: 1, us: 0, script_line: None };
 
@@ -15,8 +16,27 @@ fn details(ballot: Ballot, values: &[(u64, &str)]) -> Details {
         ballot: Some(ballot),
         text: (*text).to_owned(),
         moderation: None,
+        request: None,
     };
     Details { values: Some(values.iter().map(value).collect()), ..Details::default() }
+}
+
+fn request(number: u64) -> RequestId {
+    RequestId { session: ClientId(7), number: RequestNumber(number) }
+}
+
+/// Returns a vote for the request with this number. All such requests have the text `a`.
+fn message(ballot: Ballot, slot: u64, number: u64) -> Details {
+    let mut details = details(ballot, &[(slot, "a")]);
+    details.values.iter_mut().flatten().for_each(|value| value.request = Some(request(number)));
+    details
+}
+
+/// Returns the end of a run in which these nodes of three are running.
+fn ending(running: &[u16], leader: Option<NodeId>) -> Ending {
+    let running = running.iter().copied().map(NodeId).collect();
+    let nodes = Connectivity { members: 3, running, ..Connectivity::default() };
+    Ending { nodes, leader, ..Ending::default() }
 }
 
 fn write(overview: &mut Overview, node: u16, details: &Details) {
@@ -128,63 +148,64 @@ fn a_long_run_keeps_the_slots_of_a_takeover() {
     assert!(rows[0].why.contains("had to propose"), "{rows:?}");
 }
 
-/// Fails if a minority counts as a majority, or if the outcome misses an undecided slot, or the
-/// second of two equal messages.
+/// Fails if a minority counts as a majority, or if the outcome misses an undecided slot, or names
+/// the wrong one of two equal messages.
 #[test]
 fn the_outcome_names_what_is_undecided() {
     let mut overview = Overview::new(3);
-    overview.expect_message(2, "a".to_owned());
-    overview.expect_message(4, "a".to_owned());
+    overview.expect_message(2, request(1), "a".to_owned());
+    overview.expect_message(4, request(2), "a".to_owned());
     elect(&mut overview, ballot(0, 0), 0, &[]);
-    vote(&mut overview, &[0, 1], &details(ballot(0, 0), &[(0, "a")]));
-    vote(&mut overview, &[0], &details(ballot(0, 0), &[(1, "a")]));
+    vote(&mut overview, &[0, 1], &message(ballot(0, 0), 0, 2));
+    vote(&mut overview, &[0], &message(ballot(0, 0), 1, 1));
     overview.explain_all();
     let texts = [
         "At the end, node 0 is running (1 of 3). Without a majority, nothing \
          can be decided.",
         "Slot 1 is not decided, so nothing from slot 1 onward can be executed.",
-        "Sent, but not decided: \u{201c}a\u{201d} (line 4).",
+        "Sent, but not decided: \u{201c}a\u{201d} (line 2).",
     ];
     let expected = texts.map(|text| json!({ "text": text, "is_bad": true }));
-    let ending = Ending { running: vec![NodeId(0)], leader: Some(NodeId(0)), ..Ending::default() };
+    let ending = ending(&[0], Some(NodeId(0)));
     assert_eq!(json!(overview.outcome(&ending)), json!(expected));
 }
 
 /// Fails if a run without a leader, or with cut links, ends with good news.
 #[test]
 fn the_outcome_warns_if_requests_may_wait() {
-    let flags = |leader, has_cut_links| {
-        let running = [0, 1, 2].map(NodeId).into();
-        let ending = Ending { running, leader, has_cut_links, ..Ending::default() };
+    let flags = |leader, cut_from: &[u16]| {
+        let mut ending = ending(&[0, 1, 2], leader);
+        ending.nodes.cut = cut_from.iter().map(|peer| (NodeId(0), NodeId(*peer))).collect();
         let outcome = Overview::new(3).outcome(&ending);
         outcome.iter().map(|finding| json!(finding)["is_bad"] == true).collect::<Vec<_>>()
     };
-    assert_eq!(flags(Some(NodeId(0)), false), [false, false]);
-    assert_eq!(flags(Some(NodeId(0)), true), [false, true]);
-    assert_eq!(flags(None, false), [true]);
+    assert_eq!(flags(Some(NodeId(0)), &[]), [false, false]);
+    assert_eq!(flags(Some(NodeId(0)), &[1]), [false, true]);
+    assert_eq!(flags(Some(NodeId(0)), &[1, 2]), [true, true]);
+    assert_eq!(flags(None, &[]), [true]);
 }
 
-/// Two disks lose a decided value and their promises. The same ballot decides a different value.
-/// Fails if the second proposal passes for the first, or if its message counts as undecided.
+/// Two disks lose a decided value and their promises. The same ballot decides a different message
+/// with the same text. Fails if that message passes for the first, or counts as undecided.
 #[test]
 fn a_reused_ballot_can_decide_a_slot_twice() {
     let mut overview = Overview::new(3);
-    overview.expect_message(1, "a".to_owned());
-    overview.expect_message(2, "b".to_owned());
+    overview.expect_message(1, request(1), "a".to_owned());
+    overview.expect_message(2, request(2), "a".to_owned());
     elect(&mut overview, ballot(1, 1), 0, &[]);
-    vote(&mut overview, &[0, 1], &details(ballot(1, 1), &[(0, "a")]));
+    vote(&mut overview, &[0, 1], &message(ballot(1, 1), 0, 1));
     overview.record_annotation(WHEN, NodeId(1), Annotation::DecidedBelow(Slot(1)));
     for node in [0, 1].map(NodeId) {
         overview.record_ignored_fsync(node);
         assert!(overview.record_power_failure(WHEN, node, Slot(0), &[]).is_some());
     }
     elect(&mut overview, ballot(1, 1), 0, &[]);
-    vote(&mut overview, &[0, 1], &details(ballot(1, 1), &[(0, "b")]));
+    vote(&mut overview, &[0, 1], &message(ballot(1, 1), 0, 2));
     overview.explain_all();
-    assert_eq!(overview.table.rows[0].value.as_deref(), Some("b"));
     let outcome = json!(overview.outcome(&Ending::default())).to_string();
     let outcome = outcome.replace(['\u{201c}', '\u{201d}'], "'");
-    assert!(outcome.contains("An acknowledged message was lost: 'a' (slot 0)."), "{outcome}");
-    assert!(outcome.contains("Slot 0 ('a', and then 'b') was decided twice."), "{outcome}");
+    assert!(outcome.contains("message was lost: 'a' (line 1, slot 0)."), "{outcome}");
+    let twice = "Slot 0 ('a' from line 1, and then 'a' from line 2) was decided twice.";
+    assert!(outcome.contains(twice), "{outcome}");
     assert!(!outcome.contains("not decided"), "{outcome}");
 }
