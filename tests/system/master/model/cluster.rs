@@ -3,6 +3,8 @@
 //! The model has no messages in flight and no time: each step happens at once. It omits
 //! `ignoreFsync`, and the limit on the messages of a leader without a majority.
 
+mod ending;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{Command, Script};
@@ -33,6 +35,8 @@ struct Server {
     fuse: Option<usize>,
     promised: Ballot,
     votes: BTreeMap<usize, (Ballot, Option<Message>)>,
+    /// Every vote by its slot and ballot, including those that a later one has replaced.
+    all_votes: BTreeMap<(usize, Ballot), Option<Message>>,
     decided: Log,
 }
 
@@ -349,6 +353,7 @@ impl Cluster {
         let server = &mut self.servers[server];
         server.promised = ballot;
         server.votes.extend(run.iter().map(|(slot, value)| (*slot, (ballot, value.clone()))));
+        server.all_votes.extend(run.iter().map(|(slot, value)| ((*slot, ballot), value.clone())));
     }
 
     /// Repeats the open proposals to all servers in reach, and decides those that have a majority.

@@ -6,6 +6,7 @@
 mod cluster;
 mod command;
 mod generate;
+mod outcomes;
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -38,7 +39,7 @@ pub(super) fn tests() -> Vec<Trial> {
         let needs: &[Need] = if tracks_disks { &[Need::SeccompListener] } else { &[] };
         need::test(&name, needs, move || check(generate::script(seed, tracks_disks), seed))
     };
-    (0..scale::modeled_scripts()).map(test).collect()
+    (0..scale::modeled_scripts()).map(test).chain(outcomes::tests()).collect()
 }
 
 fn check(mut script: Script, seed: u64) -> Result<(), Failed> {
