@@ -230,7 +230,11 @@ impl<'o> Live<'o> {
         }
         self.starts += 1;
         let path = self.cluster.folder().join(format!("{}-{}.trace", node.0, self.starts));
-        let flags = vec![path_flag("--trace=", &path), "--trace-at-once".into()];
+        let mut flags = vec![path_flag("--trace=", &path), "--trace-at-once".into()];
+        // An order would arrive only after the node has sent its first messages.
+        let cut = harness::replicas(&self.cluster).into_iter();
+        let cut = cut.filter(|peer| self.links.is_cut(node, *peer));
+        flags.extend(cut.map(|peer| format!("--cut-link={}", peer.0).into()));
         self.cluster.set_os_flags_of(node, flags);
         let frees = !self.options.keep;
         let old =
@@ -405,16 +409,21 @@ impl<'o> Live<'o> {
         None
     }
 
-    /// Kills all nodes, audits their stores, shows the result, and starts them again.
+    /// Kills all nodes, audits their stores, shows the result, and starts all nodes.
     fn check(&mut self) -> Result<(), Error> {
-        let killed = self.kill_processes(&harness::replicas(&self.cluster));
+        let mut down = harness::replicas(&self.cluster);
+        let killed = self.kill_processes(&down);
+        down.retain(|node| !killed.contains(node));
         self.recorder.kill(self.recorded_us, &killed, "The disk check kills");
-        // Their restarts belong to the check, and would push other events off the list.
-        self.crashed.retain(|node| !killed.contains(node));
+        // The restarts belong to the check, and would push other events off the list.
+        self.crashed.clear();
         self.show_state();
         let acknowledged = self.storm.acknowledgements();
         let report = check::run(&self.options.program, &self.cluster, &acknowledged);
-        let sentence = format!("You checked the disks. {}", report.result);
+        let mut sentence = format!("You checked the disks. {}", report.result);
+        if !down.is_empty() {
+            sentence += &format!(" The check also starts {}.", harness::names(&down));
+        }
         self.announce(fault_or_recovery(report.is_bad), sentence);
         self.feed.prove(&report.headline(), &report.details);
         self.start_all()

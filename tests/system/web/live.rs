@@ -22,6 +22,7 @@ use crate::support::http::Http;
 use crate::support::need::Need;
 use crate::support::{Child, Output, Run, TIMEOUT, data, exit, indelible, test, test_if, until};
 
+mod controls;
 mod faults;
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -39,6 +40,13 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::live::requests_to_rejoin_are_folded", needs, faults::rejoins),
         test_if("web::live::a_key_event_outlasts_routine_steps", needs, faults::old_event),
         test_if("web::live::the_check_is_one_key_event", needs, faults::check_event),
+        test_if("web::live::a_frozen_view_outlasts_its_steps", needs, controls::frozen_view),
+        test_if("web::live::space_does_not_repeat_the_check", needs, controls::space_after_check),
+        test_if("web::live::a_double_click_kills_one_leader", needs, controls::double_click),
+        test_if("web::live::a_saved_run_opens_at_its_linked_step", needs, controls::saved_run),
+        test_if("web::live::saving_without_the_demo_is_reported", needs, controls::failed_save),
+        test_if("web::live::the_check_keeps_a_node_isolated", needs, faults::isolated_check),
+        test_if("web::live::a_down_node_keeps_no_cut_links", needs, faults::down_links),
         test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
         test("web::live::live_run_is_served_and_its_traces_replay", plays_traces),

@@ -95,8 +95,18 @@ fn try_run(
     };
     let printed = audit(&[])?;
     let details = format!("$ indelible {command}\n{}{}", printed.out, printed.err);
-    // The audit also fails if messages are lost. It reports no counts if it finds a violation.
+    // The audit reports no counts if it finds a violation.
     let Ok(found) = serde_json::from_str::<Found>(&audit(&["--json"])?.out) else {
+        return Ok(Report::failed(details));
+    };
+    let details = if found.missing > 0 {
+        // The audit's verdict, in its last line, is "inconclusive": a store that was not passed
+        // could hold the messages. The demo knows that no other store exists.
+        let tables = printed.out.trim_end().rsplit_once('\n').map_or("", |(tables, _)| tables);
+        format!("$ indelible {command}\n{}", tables.trim_end())
+    } else if printed.ok {
+        details
+    } else {
         return Ok(Report::failed(details));
     };
     let result = found.summary() + &empty;

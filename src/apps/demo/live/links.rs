@@ -46,7 +46,8 @@ impl Links {
         self.cut.contains(&node)
     }
 
-    fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
+    /// Whether the link between two nodes is cut.
+    pub(super) fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
         one != other && (self.are_cut(one) || self.are_cut(other))
     }
 

@@ -3,6 +3,16 @@
 /** The sentences with which the way of a single line begins and ends. */
 const SENT_ONE = "You sent one message.", DECIDED_ONE = "Your message is decided and acknowledged.";
 
+/** The number of steps before and after the present one that the list or the diagram may show. */
+const NEARBY_STEPS = 50;
+
+/**
+ * The steps that the demo keeps. The page shows this array as `scene.steps`, until the demo drops
+ * steps that a frozen view shows. That view then keeps a copy, which no longer changes.
+ */
+scene.recording = scene.steps;
+const showsCopy = () => scene.steps !== scene.recording;
+
 let socket, isFollowing = true;
 /** While a single line is played: the time of the next step, or 0 until its first step is here. */
 let slowUntil;
@@ -38,15 +48,15 @@ const check = make("button", { type: "button", className: "quiet", textContent: 
 const dialog = make("dialog");
 $("title").after(news);
 $("grid").closest("section").after(breaks);
-document.querySelector("header").append(
-  make("a", { href: "run.html", download: "run.html", className: "quiet", textContent: "Save this run as HTML" }),
-  check,
-);
+const save = make("a", { href: "run.html", download: "run.html", className: "quiet", textContent: "Save this run as HTML" });
+document.querySelector("header").append(save, check);
 const swatches = ["b0", "b1", "b2"].map(ballot => make("i", { className: `decided ${ballot}` }));
 $("key").append(make("li", {}, ...swatches, "color indicates the ballot (a leader's term)"));
 document.body.append(dialog);
 document.body.classList.add("live");
 
+// A copy may lack the step of the event, so this precedes the player's listener.
+$("key-list").addEventListener("click", ({ target }) => target.matches("button") && showsCopy() && listRecording(), true);
 $("key-list").addEventListener("click", ({ target }) => target.matches("button") && follow(false));
 
 function drawBreaks() {
@@ -70,12 +80,18 @@ function drawBreaks() {
   check.hidden = !now.may_press;
 }
 
+const COMMAND_BUTTONS = ".acts button, .break button";
+
+// A double click, or a key that is held down, counts once. A repetition would kill the next leader.
 document.addEventListener("click", ({ target, detail }) => {
-  if (!target.matches(".acts button, .break button")) return;
-  press(JSON.parse(target.value));
-  // After a click with the mouse, the space bar belongs to the page again.
-  if (detail > 0) target.blur();
+  if (target.matches(COMMAND_BUTTONS) && detail <= 1) press(JSON.parse(target.value));
 });
+document.addEventListener("keydown", event => {
+  if (event.repeat && event.key === "Enter" && event.target.matches(COMMAND_BUTTONS)) event.preventDefault();
+});
+// After a click with the mouse, the space bar belongs to the page again. This listener runs first,
+// because a dialog returns the focus to the element that had it when the dialog opened.
+document.addEventListener("click", ({ target, detail }) => detail > 0 && target.matches("button") && target.blur(), true);
 
 /** The news are of now, also while the page shows an earlier step. */
 function drawNews() {
@@ -87,7 +103,8 @@ function drawNews() {
 
 /** Shows a text with buttons. Resolves to the value of the button. */
 function ask(text, details, ...choices) {
-  const buttons = choices.map(choice => make("button", { className: "quiet", value: choice, textContent: choice }));
+  const buttons = choices.map(choice =>
+    make("button", { className: "quiet", value: choice, textContent: choice, autofocus: choice === "Cancel" }));
   const form = make("form", { method: "dialog" }, ...buttons);
   dialog.replaceChildren(make("p", { textContent: text }), ...details ? [make("pre", { textContent: details, tabIndex: 0 })] : [], form);
   if (!dialog.open) dialog.showModal();
@@ -96,12 +113,22 @@ function ask(text, details, ...choices) {
 
 check.addEventListener("click", async () => {
   dialog.returnValue = "";
-  const answer = await ask("This kills all nodes, audits their disks, and restarts them.", "", "Check", "Cancel");
+  const answer = await ask("This kills all nodes, audits their disks, and then starts all five nodes.", "", "Check", "Cancel");
   if (answer === "Check") press("check");
+});
+
+save.addEventListener("click", event => {
+  if (socket.readyState === WebSocket.OPEN) return;
+  event.preventDefault();
+  ask("Cannot save this run, because the page is disconnected from the demo. A run can be saved only while the demo is running.", "", "Close");
 });
 
 function follow(isOn) {
   isFollowing = isOn;
+  if (isOn && showsCopy()) {
+    listRecording();
+    if (scene.steps.length) show(scene.steps.length - 1);
+  }
   drawNews();
   $("play").textContent = isOn && !slowUntil ? "Freeze view" : "Back to live";
   // A screen reader reads the steps that a person chooses, and the news.
@@ -151,33 +178,48 @@ function addMoments(steps, text) {
   for (const line of text.split("\n")) if (line) addMoment(steps, JSON.parse(line));
 }
 
+/** Replaces the listed steps with those of the recording. The caller shows one of them. */
+function listRecording() {
+  scene.steps = scene.recording;
+  index = 0;
+  $("steps").replaceChildren();
+  countSteps();
+}
+
 /** Replaces the old steps with the numbers from `first` to `last`, as the demo has done. */
 function omit({ first, last, lines: text }) {
-  const { steps } = scene, items = [...$("steps").children], gap = [];
+  const steps = scene.recording, items = [...$("steps").children], gap = [];
   addMoments(gap, text);
   const from = steps.findIndex(({ t }) => t >= first), end = steps.findIndex(({ t }) => t > last);
   steps.splice(from, end - from, ...gap);
+  if (showsCopy()) return;
   items[end].before(...gap.map(itemOf));
   items.slice(from, end).forEach(item => item.remove());
   index = index >= end ? index - (end - from) + gap.length : Math.min(index, from);
 }
 
-function addLines(text, omitted = []) {
-  addMoments(scene.steps, text);
+/** Whether an omission would drop a step that may be on the screen. */
+function isNearby({ first, last }) {
+  const nearby = scene.steps.slice(Math.max(0, index - NEARBY_STEPS), index + NEARBY_STEPS + 1);
+  return nearby.some(({ t }) => first <= t && t <= last);
+}
+
+function addLines(text, omitted) {
+  if (!isFollowing && !showsCopy() && omitted.some(isNearby)) scene.steps = [...scene.recording];
+  addMoments(scene.recording, text);
   // `omit` needs an entry in the list for each step.
   if (omitted.length) countSteps();
   omitted.forEach(omit);
   countSteps();
-  if (!isFollowing) show(index);
+  if (!isFollowing && !showsCopy()) show(index);
 }
 
 function receive({ all, more, omitted, state, proof, key_events }) {
   if (all !== undefined) {
-    scene.steps.length = 0;
-    $("steps").replaceChildren();
-    index = 0;
-    addLines(all);
-    if (scene.steps.length) show(scene.steps.length - 1);
+    // A frozen view keeps its steps when the page reconnects.
+    scene.recording = [];
+    addMoments(scene.recording, all);
+    follow(isFollowing);
   }
   if (more) addLines(more, omitted);
   scene.key_events = key_events ?? scene.key_events;

@@ -115,11 +115,13 @@ function openKeyEvents() {
     if (detail > 0) target.blur();
   });
   drawKeyEvents();
+  // The list of steps has only now become scrollable.
+  show(index);
 }
 
 function drawKeyEvents() {
   // An event arrives shortly before its step.
-  const shown = scene.key_events.filter(({ t }) => t <= scene.steps.at(-1)?.t);
+  const shown = scene.key_events.filter(({ t }) => t <= (scene.recording ?? scene.steps).at(-1)?.t);
   updateChildren($("key-list"), shown.map(({ t, kind, text }) =>
     make("li", {}, make("button", { type: "button", className: kind, textContent: text, value: t, title: "Go to this step" }))));
 }

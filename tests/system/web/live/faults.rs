@@ -10,9 +10,10 @@ use serde_json::json;
 use super::{Live, click};
 use crate::support::browser::Browser;
 use crate::support::http::Http;
+use crate::support::until;
 
 /// Opens the page, and waits until all nodes have some decided messages.
-fn open() -> Result<(Live, Browser), Failed> {
+pub(super) fn open() -> Result<(Live, Browser), Failed> {
     let browser = Browser::start()?;
     let live = Live::start()?;
     browser.go(&format!("http://{}/", live.address))?;
@@ -22,7 +23,7 @@ fn open() -> Result<(Live, Browser), Failed> {
 }
 
 /// Presses the buttons with these labels beside the nodes.
-fn press(browser: &Browser, labels: &[&str]) -> Result<(), Failed> {
+pub(super) fn press(browser: &Browser, labels: &[&str]) -> Result<(), Failed> {
     for label in labels {
         let button = format!("document.querySelector('[aria-label=\"{label}\"]')");
         browser.wait_for(&button)?;
@@ -37,7 +38,8 @@ fn check_disks(browser: &Browser) -> Result<(), Failed> {
     browser.sees("dialog button", "Close")
 }
 
-/// Fails if an empty disk fails the check or keeps its node down, or if a loss is not counted.
+/// Fails if an empty disk fails the check or keeps its node down, if a loss is not counted, or
+/// if the result has a second verdict.
 pub(super) async fn check() -> Result<(), Failed> {
     let (live, browser) = open()?;
     press(&browser, &["Kill node 3", "Kill node 4", "Wipe the disk of node 2"])?;
@@ -60,6 +62,8 @@ pub(super) async fn check() -> Result<(), Failed> {
     browser.wait_for(
         r"/no disk has [1-9]\d* of the/.test(document.querySelector('dialog').innerText)",
     )?;
+    let shown = browser.run("return document.querySelector('dialog').innerText")?.to_string();
+    assert!(shown.contains("LINES") && !shown.contains("inconclusive"), "{shown}");
     drop(browser);
     live.end().await
 }
@@ -261,15 +265,49 @@ pub(super) async fn old_event() -> Result<(), Failed> {
     live.end().await
 }
 
-/// Fails if the check is listed as the user's kills and five recoveries, or without its result.
+/// Fails if a node that the check restarts sends a message over a link that should be cut.
+pub(super) async fn isolated_check() -> Result<(), Failed> {
+    let (live, browser) = open()?;
+    press(&browser, &["Isolate node 4"])?;
+    check_disks(&browser)?;
+    click(&browser, "Close")?;
+    browser.wait_for("/Node [0-3] is the leader. 5 of 5/.test(news.textContent)")?;
+    // The traces are numbered by the starts of all nodes.
+    let isolated = live.folder()?.join("4-10.trace");
+    let has_dropped =
+        async || Ok(fs::read_to_string(&isolated).is_ok_and(|trace| trace.contains(r#"{"lost""#)));
+    until("node 4 drops a message", has_dropped).await?;
+    let trace = fs::read_to_string(&isolated)?;
+    let crosses = |line: &&str| line.starts_with(r#"{"sent""#) || line.starts_with(r#"{"receipt""#);
+    assert_eq!(trace.lines().find(crosses), None);
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if a node that is down still shows its links as cut after they are restored.
+pub(super) async fn down_links() -> Result<(), Failed> {
+    let (live, browser) = open()?;
+    press(&browser, &["Isolate node 4"])?;
+    browser.sees("#grid", "no link to nodes 0, 1, 2, 3")?;
+    press(&browser, &["Kill node 4", "Connect node 4"])?;
+    browser.wait_for("grid.querySelector('.down') && !grid.querySelector('.cut')")?;
+    drop(browser);
+    live.end().await
+}
+
+/// Fails if the check is listed as the user's kills or as recoveries, also of a node that was down,
+/// or without its result.
 pub(super) async fn check_event() -> Result<(), Failed> {
     let (live, browser) = open()?;
+    press(&browser, &["Kill node 4"])?;
     check_disks(&browser)?;
     click(&browser, "Close")?;
     browser.sees("#key-list .recovery", "You checked the disks. Nothing was lost")?;
     browser.sees("#news", "is the leader. 5 of 5")?;
+    browser.wait_for("!grid.querySelector('.down')")?;
     let listed = browser.run("return document.querySelector('#key-list').textContent")?.to_string();
-    assert!(!listed.contains("killed") && !listed.contains("recovered"), "{listed}");
+    assert!(listed.matches("killed").count() == 1 && !listed.contains("recovered"), "{listed}");
+    assert!(listed.contains("The check also starts node 4."), "{listed}");
     drop(browser);
     live.end().await
 }
