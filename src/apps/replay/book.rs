@@ -86,6 +86,7 @@ pub const BOOK: &[Chapter] = &[
             scene!("07_two_dead_in_a_row", "The leader and its successor crash together"),
             scene!("08_canvass_refused", "One broken link does not cause an election"),
             scene!("19_out_of_touch", "A leader without followers steps down"),
+            scene!("55_quorum_loss", "Only one follower can still reach a majority"),
             scene!("20_preempted", "A leader is preempted by a higher ballot"),
             scene!("25_promises_to_the_dead", "A promise arrives after a crash"),
             scene!("26_a_campaign_is_given_up", "A promise arrives too late"),
