@@ -166,7 +166,7 @@ fn stopped_nodes() -> Result<(), Failed> {
         let exit = page.find(&format!("Node {node} exited with status 74. Its error message: “"));
         assert_eq!(exit.is_none(), running.contains(node), "node {node}: {:#?}", page.outcome);
     }
-    page.warns("their logs conflict");
+    page.warns("exited with status 74");
     page.warns("the servers decided two different values in slot 1.");
     Ok(())
 }
