@@ -56,7 +56,9 @@ fn find(store: &Path, number: u32) -> Result<Option<(PathBuf, u64)>, Failed> {
     let text = format!("{:x<100}", format!("{number} "));
     for path in segments(store)? {
         let bytes = fs::read(&path)?;
-        if let Some(at) = bytes.windows(text.len()).position(|it| it == text.as_bytes()) {
+        // Message 13 ends like message 3 if the byte after it happens to be an `x`.
+        let mut places = memchr::memmem::find_iter(&bytes, &text);
+        if let Some(at) = places.find(|at| !bytes[at - 1].is_ascii_digit()) {
             return Ok(Some((path, at as u64)));
         }
     }
