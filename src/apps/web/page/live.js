@@ -160,7 +160,7 @@ function setSlow(until) {
 }
 
 /** Moves on to the newest step, faster if many wait. */
-setInterval(() => {
+function advance() {
   // Without a majority the write has no end, and under load its steps are not the only ones.
   if (slowUntil && (now.is_bad || now.rate > 0)) setSlow(undefined);
   const behind = scene.steps.length - 1 - index;
@@ -172,7 +172,29 @@ setInterval(() => {
     const step = scene.steps[index];
     setSlow(says(DECIDED_ONE)(step) ? undefined : Date.now() + readingTime(step));
   }
+}
+
+// The pause follows the drawing. With a fixed interval, a slow browser would only draw, and fall
+// ever further behind the demo's messages.
+setTimeout(function tick() {
+  try {
+    advance();
+  } finally {
+    setTimeout(tick, 120);
+  }
 }, 120);
+
+let isRedrawDue = false;
+
+/** Draws the present step again, once for all messages that are already waiting. */
+function redraw() {
+  if (isRedrawDue) return;
+  isRedrawDue = true;
+  setTimeout(() => {
+    isRedrawDue = false;
+    if (scene.steps.length) show(index);
+  });
+}
 
 function addMoments(steps, text) {
   for (const line of text.split("\n")) if (line) addMoment(steps, JSON.parse(line));
@@ -211,7 +233,7 @@ function addLines(text, omitted) {
   if (omitted.length) countSteps();
   omitted.forEach(omit);
   countSteps();
-  if (!isFollowing && !showsCopy()) show(index);
+  if (!isFollowing && !showsCopy()) redraw();
 }
 
 function receive({ all, more, omitted, state, proof, key_events }) {
@@ -228,7 +250,7 @@ function receive({ all, more, omitted, state, proof, key_events }) {
     now = { ...now, ...state };
     drawNews();
     drawBreaks();
-    if (scene.steps.length) show(index);
+    redraw();
   }
   if (proof) ask(proof.text, proof.details, "Close");
 }
