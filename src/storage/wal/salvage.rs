@@ -40,7 +40,8 @@
 //! fills. A signpost only names a run of the tail, as the tail's first record does. So a lost or
 //! outdated signpost, or a second one from an interrupted step, changes nothing.
 //!
-//! **An unreadable block** is retried, and then counts as damage, never as a torn end.
+//! **An unreadable block** is retried, and then counts as damage, never as a torn end. In the last
+//! flush, it may hide a whole commit, so the store refuses to open.
 //!
 //! **The end of the log.** A hole may hide whole commits, and no later summary reveals those at the
 //! end. So the log must end in a current view, beyond each doubtful value and signpost. As always,

@@ -71,6 +71,7 @@ impl<S: Source> SledFile<S> {
     /// The earliest hole that a power cut explains; `None` if the end of the file is damaged.
     pub(super) fn torn_end(&self) -> Option<End> {
         let mut end = None;
+        let mut is_damaged = false;
         let mut later_flushes = 0;
         let mut has_open_flush = false;
         for (at, stretch) in self.stretches.iter().enumerate().rev() {
@@ -78,9 +79,11 @@ impl<S: Source> SledFile<S> {
                 break;
             }
             match stretch.hole {
-                Some(hole) if hole.is_damage => break,
-                Some(_) => end = Some(End(at + 1)),
-                None => (),
+                // The last flush may hold a whole commit of which nothing else shows a trace.
+                Some(hole) if hole.is_unreadable => return None,
+                Some(hole) if hole.is_damage => is_damaged = true,
+                Some(_) if !is_damaged => end = Some(End(at + 1)),
+                Some(_) | None => (),
             }
             has_open_flush |= later_flushes == 0 && stretch.has_open_flush;
             later_flushes += stretch.flushes;

@@ -50,6 +50,7 @@ pub(super) struct Hole {
     pub(super) position: u64,
     /// Whether something other than the later flushes shows that no power cut has left this hole.
     pub(super) is_damage: bool,
+    pub(super) is_unreadable: bool,
 }
 
 /// The result of a scan.
@@ -104,7 +105,7 @@ pub(super) fn scan(source: &impl Source, index: &Index) -> io::Result<Scan> {
         if segment.number > oldest_required.max(expected) {
             scanner.add_hole(oldest_required.max(expected) * segment_bytes, false);
         } else if segment.number < expected {
-            // A misdirected write has copied a segment's header.
+            // A misdirected write has copied a header, so the true segment cannot be read.
             scanner.add_hole(segment.number * segment_bytes, true);
         } else if segment.number > expected {
             scanner.close();
@@ -242,11 +243,12 @@ impl Scanner<'_> {
         self.stretches.extend(self.open.take());
     }
 
-    fn add_hole(&mut self, position: u64, is_damage: bool) {
+    fn add_hole(&mut self, position: u64, is_unreadable: bool) {
         // The first write after a start can tear the last padding that the index covers.
         let is_indexed = position + PADDING_FRAME_BYTES_MAX < self.index.end;
         let was_durable = position / self.segment_bytes < self.oldest_tearable;
-        let hole = Hole { position, is_damage: is_damage || is_indexed || was_durable };
+        let is_damage = is_unreadable || is_indexed || was_durable;
+        let hole = Hole { position, is_damage, is_unreadable };
         let stretch = self.open.take().unwrap_or_default();
         self.stretches.push(Stretch { hole: Some(hole), ..stretch });
     }
