@@ -54,7 +54,7 @@ use bytes::Bytes;
 
 use super::device::Device;
 use super::error::Error;
-use super::group::{self, Part, ValueError};
+use super::group::{self, ValueError};
 use super::log_codec::{self, Fault};
 use super::tail::{self, Fill};
 
@@ -90,7 +90,8 @@ pub(super) struct Salvaged {
 impl Salvaged {
     /// Checks that no damage can hide a commit after `next`, where the confirmed commits end.
     pub(super) fn check_end(&self, next: u64) -> Result<(), Fault> {
-        if self.doubtful_end <= next && next <= self.current_end {
+        // An empty log ends in no view, so nothing shows that it is complete.
+        if next > 0 && self.doubtful_end <= next && next <= self.current_end {
             return Ok(());
         }
         Err(Fault::Damaged(format!(
@@ -109,6 +110,8 @@ struct Evidence {
     disputed: BTreeSet<u64>,
     /// The runs of the tail that signposts name.
     runs: BTreeSet<u64>,
+    /// The number and the run of each signpost that may be an imitation, whose run is not read.
+    doubtful_signposts: Vec<(u64, u64)>,
     /// The highest number of a signpost, which the log had reached when that was written.
     signpost_end: u64,
     current_end: u64,
@@ -151,10 +154,10 @@ impl Evidence {
     fn add(&mut self, view: View) {
         let fingerprint = self.fingerprint;
         for (number, value) in view.doubtful {
-            match group::verify(&value, number, fingerprint) {
-                Ok(Part { count: 0, .. }) => self.signpost_end = self.signpost_end.max(number),
-                Ok(_) => self.see(number, value),
-                Err(_) => (),
+            if let Some(fill) = group::fill_of_signpost(&value, number, fingerprint) {
+                self.doubtful_signposts.push((number, fill.run));
+            } else if group::verify(&value, number, fingerprint).is_ok() {
+                self.see(number, value);
             }
         }
         let mut values = BTreeMap::new();
@@ -232,9 +235,13 @@ impl Evidence {
         let first = records.map(log_codec::first_after).max().unwrap_or(0);
         values.retain(|(number, _)| *number >= first && !doubtful.contains(number));
         let doubtful_end = doubtful.last().map_or(0, |number| number.saturating_add(1));
+        // A run that was not read may hold the value with its signpost's number.
+        let signposts = self.doubtful_signposts.iter().map(|(number, run)| {
+            if self.runs.contains(run) { *number } else { number.saturating_add(1) }
+        });
         Salvaged {
             values,
-            doubtful_end: doubtful_end.max(self.signpost_end),
+            doubtful_end: signposts.fold(doubtful_end.max(self.signpost_end), u64::max),
             current_end: self.current_end,
             fault: self.fault,
         }
