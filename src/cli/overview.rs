@@ -34,9 +34,10 @@ pub(super) fn grouped(program: Command) -> Command {
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
-            let (name, about) = (command.get_name(), command.get_about().cloned());
-            template +=
-                &format!("  {literal}{name:11}{literal:#}  {}\n", about.unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().cloned().unwrap_or_default();
+            // Without `ansi`, searching the text for styles would slow down every start.
+            template += &format!("  {literal}{name:11}{literal:#}  {}\n", about.ansi());
         }
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");

@@ -27,7 +27,10 @@ pub(crate) type Unparsed = (clap::Error, Vec<String>);
 /// # Errors
 ///
 /// If the parser refuses the line, or prints help.
-pub(crate) fn parse(command: fn() -> Command, line: &[OsString]) -> Result<ArgMatches, Unparsed> {
+pub(crate) fn parse(
+    command: impl Fn() -> Command,
+    line: &[OsString],
+) -> Result<ArgMatches, Unparsed> {
     // clap returns `--help` as an error even with `ignore_errors`.
     let given = command().ignore_errors(true).try_get_matches_from(line);
     let given = given.map_err(|error| (error, Vec::new()))?;
