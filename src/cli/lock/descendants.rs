@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::front::KEEPER;
@@ -134,15 +134,36 @@ pub(super) fn reap() -> Vec<(Pid, WaitStatus)> {
 
 /// Returns the children of this process, including the orphans that it has adopted.
 pub(super) fn children() -> Vec<Id> {
+    child_pids().into_iter().filter_map(Process::without_masks).map(|it| it.id).collect()
+}
+
+/// Returns the IDs of all children that have not been reaped.
+fn child_pids() -> Vec<i32> {
     let own = process::getpid().as_raw_pid();
     // The kernel gives orphans to the main thread. Its list is much cheaper to read than every
     // process of the machine, but needs a kernel with CONFIG_PROC_CHILDREN.
-    let candidates = match std::fs::read_to_string(format!("/proc/{own}/task/{own}/children")) {
+    match std::fs::read_to_string(format!("/proc/{own}/task/{own}/children")) {
         Ok(list) => list.split_whitespace().filter_map(|pid| pid.parse().ok()).collect(),
-        Err(_) => all_pids(),
-    };
-    let processes = candidates.into_iter().filter_map(Process::without_masks);
-    processes.filter(|it| it.parent == own).map(|it| it.id).collect()
+        Err(_) => all_pids().into_iter().filter(|pid| is_child(*pid)).collect(),
+    }
+}
+
+/// Whether a process is a child of this one. This takes one system call, and reaps nothing.
+fn is_child(pid: i32) -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    let wait = |pid| process::waitid(WaitId::Pid(pid), options);
+    Pid::from_raw(pid).is_some_and(|pid| !matches!(wait(pid), Err(Errno::CHILD)))
+}
+
+/// Like [`running`], without the child `helper`, which starts no processes.
+pub(super) fn running_except(helper: Option<Pid>) -> Vec<Process> {
+    let is_other = |pid: i32| Some(pid) != helper.map(Pid::as_raw_pid);
+    // Each descendant is below a child, and a child stays listed until this process reaps it. Most
+    // commands leave nothing behind, which saves reading every process of the machine.
+    if !child_pids().into_iter().any(is_other) {
+        return Vec::new();
+    }
+    running().into_iter().filter(|it| is_other(it.id.pid)).collect()
 }
 
 fn all_pids() -> Vec<i32> {
@@ -199,5 +220,29 @@ impl Killer {
             // A stopped process receives SIGTERM only when it continues.
             let _ = process::kill_process(pid, Signal::CONT);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    /// Fails if a kernel without `children` files would hide a child, whether it runs or has
+    /// exited, or if the check takes the child's exit status.
+    #[test]
+    fn process_is_a_child_until_it_is_reaped() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().expect("cat starts");
+        let pid = Pid::from_child(&child);
+        assert!(is_child(pid.as_raw_pid()));
+        assert!(!is_child(process::getpid().as_raw_pid()));
+
+        drop(child.stdin.take());
+        let exit = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        process::waitid(WaitId::Pid(pid), exit).expect("cat exits");
+        assert!(is_child(pid.as_raw_pid()));
+        assert!(child.wait().expect("the status is still there").success());
+        assert!(!is_child(pid.as_raw_pid()));
     }
 }

@@ -274,8 +274,7 @@ impl Supervisor<'_> {
 
     /// Returns the processes of the job.
     fn running(&self) -> Vec<Process> {
-        let sentinel = self.sentinel.as_ref().map(|it| it.pid().as_raw_pid());
-        descendants::running().into_iter().filter(|it| Some(it.id.pid) != sentinel).collect()
+        descendants::running_except(self.sentinel.as_ref().map(Sentinel::pid))
     }
 
     /// Deals with the processes that have outlived the command. Returns whether the lock can go.
