@@ -42,6 +42,11 @@ pub(super) struct Repairs {
 }
 
 impl Repairs {
+    /// Whether a repair is under way or about to begin.
+    pub(super) fn is_active(&self) -> bool {
+        self.needs_snapshot || self.history.is_active()
+    }
+
     /// Begins with the decided commands that the replay of the log has not applied.
     pub(super) fn after_replay(replica: &Replica, stalled_at: Option<Slot>) -> Repairs {
         let decided = replica.decided();

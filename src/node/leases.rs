@@ -46,6 +46,15 @@ impl Leases {
         }
     }
 
+    /// The time from the last tick until the next one is needed; `None` without leases.
+    pub(super) fn idle_ms(&self) -> Option<u64> {
+        // A renewal counts from the next tick, so a late tick would prolong the lease.
+        if !self.renewed.is_empty() {
+            return Some(0);
+        }
+        self.order.first().map(|(due, _)| due.saturating_sub(self.ticked_at))
+    }
+
     /// The ballot of the leadership in which leases are tracked.
     pub(super) fn ballot(&self) -> Option<Ballot> {
         self.ballot

@@ -37,6 +37,11 @@ impl Leasing {
         self.leases.tick(now);
     }
 
+    /// The time from the last tick until the next one is needed; `None` without leases.
+    pub(super) fn idle_ms(&self) -> Option<u64> {
+        self.leases.idle_ms()
+    }
+
     /// Renews the lease of a session whose request was applied.
     pub(super) fn on_request(&mut self, client: ClientId, ttl_ms: u64) {
         self.leases.renew(client, ttl_ms);

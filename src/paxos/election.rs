@@ -121,6 +121,11 @@ impl Election {
         (now <= at + self.backoff(config.timing.reach_ticks)).then_some(node)
     }
 
+    /// The last time at which [`recent_leader`](Election::recent_leader) returns a node.
+    pub(super) fn leader_recent_until(&self, config: &Config) -> Option<u64> {
+        self.last_contact.map(|(_, at)| at + self.backoff(config.timing.reach_ticks))
+    }
+
     /// The highest ballot seen from a leader or candidate since this node started.
     pub(super) fn view(&self) -> Option<Ballot> {
         self.view

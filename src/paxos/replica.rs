@@ -8,6 +8,7 @@
 //! pre-vote and phase 1; `leader::leading` adds phase 2.
 
 pub(super) mod acceptor;
+mod idle;
 pub(super) mod learner;
 pub(super) mod proposer;
 mod reconfiguration;

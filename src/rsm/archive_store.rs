@@ -173,6 +173,13 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
         Ok(())
     }
 
+    /// Whether [`remove_before`](ArchiveStore::remove_before) would remove another batch. An idle
+    /// node then calls it more often.
+    #[doc(hidden)]
+    fn has_removable(&self, _slot: Slot) -> bool {
+        false
+    }
+
     /// Like [`remove_before`](ArchiveStore::remove_before), but removes all batches at once.
     ///
     /// # Errors

@@ -300,6 +300,11 @@ impl Compaction {
         self.trim.begin(log.trimmed(), needed, self.log_limit.is_long(), now).map(Input::Trim)
     }
 
+    /// Whether a trim, a spill or a removal of files is under way. Each advances with the ticks.
+    pub(super) fn has_work_for_ticks(&self) -> bool {
+        self.trim.has_steps() || self.spill.is_active() || self.reclaim.is_removing()
+    }
+
     /// Returns the next step of a long trim, if it is due.
     pub(super) fn continue_trim(&mut self, now: u64) -> Option<Input> {
         self.trim.due_step(now).map(Input::Trim)

@@ -31,6 +31,8 @@ pub(super) struct Reclaim {
     asked_at: u64,
     /// The tick before which this node proposes no further snapshot.
     proposes_at: u64,
+    /// Whether the last removal has left entries for another batch.
+    is_removing: bool,
 }
 
 impl Reclaim {
@@ -106,9 +108,14 @@ impl Reclaim {
         if below > Slot(0) {
             archive.remove_before(below)?;
         }
+        self.is_removing = below > Slot(0) && archive.has_removable(below);
         // Readers must not begin below this slot from the first batch on, or they would meet a gap.
         self.first_stored = self.first_stored.max(below);
         Ok(())
+    }
+
+    pub(super) fn is_removing(&self) -> bool {
+        self.is_removing
     }
 
     /// Returns whether this node may ask for a snapshot now, and records the request if so.

@@ -138,6 +138,11 @@ impl Spill {
         Some(SpillJob { store, first, commands, keep_from: self.keep_from, result })
     }
 
+    /// Whether a job is running, or more files wait for their removal.
+    pub(super) fn is_active(&self) -> bool {
+        self.running.is_some() || self.next_removal.is_some()
+    }
+
     /// Advances the timer, and collects a finished job. Returns the new end of the spilled log.
     pub(super) fn tick(&mut self, now: u64) -> Option<Slot> {
         if self.next_removal.is_some_and(|due| due <= now) {

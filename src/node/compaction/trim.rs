@@ -49,6 +49,10 @@ impl Trim {
         self.step(now)
     }
 
+    pub(super) fn has_steps(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
     /// Returns the next step if its time has come.
     pub(super) fn due_step(&mut self, now: u64) -> Option<Slot> {
         if now < self.next_step_at {

@@ -109,6 +109,11 @@ impl Heartbeats {
         now >= self.next_at
     }
 
+    /// The time of the next periodic round.
+    pub(crate) fn next_periodic_at(&self) -> u64 {
+        self.next_at
+    }
+
     /// Whether reads wait for the next round to begin.
     pub(crate) fn has_waiting_reads(&self) -> bool {
         !self.waiting.is_empty()

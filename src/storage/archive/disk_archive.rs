@@ -388,6 +388,10 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.segments().remove_before(slot, REMOVALS_MAX))
     }
 
+    fn has_removable(&self, slot: Slot) -> bool {
+        self.segments().count_before(slot) > 0
+    }
+
     fn remove_all_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
         self.write(|| self.segments().remove_before(slot, usize::MAX))
     }

@@ -62,14 +62,19 @@ impl Segments {
         Ok(found)
     }
 
+    /// Returns the number of segments that end at or below a slot.
+    pub(in crate::storage::archive) fn count_before(&self, slot: Slot) -> usize {
+        // The last segment that begins at or below the slot stays: it may hold later entries.
+        self.starts.partition_point(|start| *start <= slot).saturating_sub(1)
+    }
+
     /// Removes up to `count_max` of the segments that end at or below a slot.
     pub(in crate::storage::archive) fn remove_before(
         &mut self,
         slot: Slot,
         count_max: usize,
     ) -> Result<(), ArchiveError> {
-        // The last segment that begins at or below the slot stays: it may hold later entries.
-        let count = self.starts.partition_point(|start| *start <= slot).saturating_sub(1);
+        let count = self.count_before(slot);
         for start in self.starts.drain(..count.min(count_max)) {
             let path = SEGMENT.path(&self.folder, start);
             match self.files.remove(&path) {
