@@ -152,6 +152,11 @@ impl LeaseState {
         self.is_ending = true;
     }
 
+    /// The time of the next keep-alive or `End` message, if one is scheduled.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        self.due.filter(|_| self.is_active())
+    }
+
     /// Returns the keep-alive or `End` message that is due, if any.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<ToNode> {
         if self.due.is_some_and(|due| due <= now) { self.ask(now) } else { None }
