@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -122,7 +123,7 @@ const MEMBERS_DEFAULT: u16 = 3;
 
 const PORT_DEFAULT: u16 = 7100;
 
-/// Interval between checks whether the member processes are alive.
+/// Interval between checks whether the member processes have started or exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum wait for a member to stop.
@@ -134,8 +135,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for the members to start. Members that take longer are assumed to be recovering.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval between checks whether any member runs that another process has started.
-const RESTARTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks of the members whose exits no signal announces.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
     crate::cli::runtime()?.wait_for(async {
@@ -502,15 +503,23 @@ async fn watch(
     nodes: &mut Nodes,
     journal: &mut Journal,
 ) -> Result<(), Failure> {
-    while !nodes.is_empty() {
+    // The handler comes before the first check, so that no exit is missed.
+    let mut exits = signal(SignalKind::child()).map_err(|error| Failure::system(&error))?;
+    loop {
+        // Ctrl-C also reaches the members. The delay lets this process see it first.
         sleep(POLL_INTERVAL).await;
         for (id, mut process) in nodes.extract_if(.., |(_, process)| !process.is_alive()) {
             record_exit(journal, id, &mut process);
             report(args, cluster, id, process)?;
         }
+        if nodes.is_empty() {
+            break;
+        }
+        // The timeout covers a parent process that has left SIGCHLD blocked.
+        let _ = timeout(SLOW_POLL_INTERVAL, exits.recv()).await;
     }
     while is_any_running(&args.dir, cluster).await {
-        sleep(RESTARTED_POLL_INTERVAL).await;
+        sleep(SLOW_POLL_INTERVAL).await;
     }
     Ok(())
 }
