@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{CommonArgs, DelArgs, GetArgs, ListArgs, PutArgs, ValueType, WatchArgs};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::unanswered;
-use crate::cli::{broken_pipe, runtime, write_line};
+use crate::cli::{broken_pipe, runtime, write_line, write_lines};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::all::json::check as check_json;
@@ -57,7 +57,7 @@ pub(super) fn get_prefix(GetArgs { key: prefix, common, .. }: &GetArgs) -> Resul
     let format_value = if common.json { value_json } else { value_text };
     with_client(&common.cluster.cluster()?, common, async |client| {
         let values = client.get_prefix(prefix).await?;
-        values.iter().try_for_each(|value| write_line(&format_value(value)))
+        write_lines(values.iter().map(format_value))
     })
 }
 
@@ -79,11 +79,10 @@ pub(super) fn delete_topic(args: &DelArgs) -> Result<(), Failure> {
 
 pub(super) fn list(ListArgs { prefix, common }: &ListArgs) -> Result<(), Failure> {
     with_client(&common.cluster.cluster()?, common, async |client| {
-        for (key, slot) in client.list(prefix.as_deref().unwrap_or_default()).await? {
-            let line = if common.json { slot_json(&key, slot) } else { key };
-            write_line(&line)?;
-        }
-        Ok(())
+        let keys = client.list(prefix.as_deref().unwrap_or_default()).await?;
+        let format_key =
+            |(key, slot): (String, Slot)| if common.json { slot_json(&key, slot) } else { key };
+        write_lines(keys.into_iter().map(format_key))
     })
 }
 
@@ -95,7 +94,9 @@ pub(super) fn watch(WatchArgs { prefix, common }: &WatchArgs) -> Result<(), Fail
             // The watch has its own connection.
             client.close().await;
             loop {
-                write_line(&format_change(&watch.recv().await?))?;
+                let first = watch.recv().await?;
+                let changes = std::iter::once(first).chain(watch.take_received());
+                write_lines(changes.map(|change| format_change(&change)))?;
             }
         };
         tokio::select! {
@@ -181,8 +182,14 @@ fn value_json(KeyValue { key, value, slot, .. }: &KeyValue) -> String {
     json!({ "key": key, "slot": slot.0, "value": value }).to_string()
 }
 
-fn value_text(KeyValue { key, value, .. }: &KeyValue) -> String {
-    let mut line = format!("{key} ");
+fn value_text(value: &KeyValue) -> String {
+    labeled_value("", value)
+}
+
+fn labeled_value(label: &str, KeyValue { key, value, .. }: &KeyValue) -> String {
+    // The capacity includes the space and the newline.
+    let mut line = String::with_capacity(label.len() + key.len() + value.len() + 2);
+    line.extend([label, key, " "]);
     print_plainly(&mut line, value.as_bytes(), |_| false);
     line
 }
@@ -196,7 +203,7 @@ fn change_json(change: &Change) -> String {
 
 fn change_text(change: &Change) -> String {
     match change {
-        Change::Put(value) => format!("put {}", value_text(value)),
+        Change::Put(value) => labeled_value("put ", value),
         Change::Delete(key) => format!("del {key}"),
     }
 }

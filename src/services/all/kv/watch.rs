@@ -11,15 +11,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::client::Values;
 use super::{Error, KeyValue, KvClient};
-use crate::client::Page;
+use crate::client::{self, Page};
 use crate::paxos::Slot;
 use crate::services::all::topics::{
-    self, Answer, Query, SELECTED_MAX, Scope, Selection, TopicEntry,
+    self, Answer, Deletion, Event, Query, SELECTED_MAX, Scope, Selection,
 };
+use crate::wire::service_tag::TOPICS_DENIED;
 
 /// The minimum time between two snapshots, in case subscriptions keep failing immediately.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -55,6 +58,20 @@ struct Unread {
     slots: Range<Slot>,
     /// Covers the changed names. The cost of a query grows with the number of keys that it selects.
     topics: Selection,
+    /// The query for the next page of these changes, once it has started.
+    query: Option<AbortOnDropHandle<Result<Answer, Error>>>,
+}
+
+impl Unread {
+    /// Returns the query for the next page, and starts it if necessary.
+    fn query(&mut self, client: &KvClient) -> &mut AbortOnDropHandle<Result<Answer, Error>> {
+        self.query.get_or_insert_with(|| {
+            let topics = self.topics.clone();
+            let query = Query::CatchUp { topics, scope: Scope::Keys, from: self.slots.start };
+            let client = client.clone();
+            AbortOnDropHandle::new(tokio::spawn(async move { client.query(query).await }))
+        })
+    }
 }
 
 /// The current values, and a subscription that includes all later changes.
@@ -113,39 +130,54 @@ impl Watch {
         }
     }
 
+    /// Returns the changes that [`recv`](Watch::recv) would return without waiting.
+    #[cfg(feature = "cli")]
+    pub(crate) fn take_received(&mut self) -> impl Iterator<Item = Change> {
+        self.changes.pending.drain(..)
+    }
+
     fn on_page(&mut self, page: &Page) {
         for entry in &page.entries {
-            let name = match TopicEntry::decode(&entry.body) {
-                TopicEntry::Change(it) if self.selection.contains(it.topic()) => {
-                    Some(it.topic().to_owned())
-                }
-                TopicEntry::Change(_) | TopicEntry::Withheld | TopicEntry::Unrelated => continue,
-                // Any key may have changed. While the denial lasts, the query fails with its cause.
-                TopicEntry::Denied => None,
-            };
+            let body = &entry.body[..];
+            let name = Event::peek(body).map(|(_, name)| name).or_else(|| Deletion::peek(body));
+            // A denial may hide a change of any key. While it lasts, queries fail with its cause.
+            if !name.map_or(body == TOPICS_DENIED, |name| self.selection.contains(name)) {
+                continue;
+            }
             let unread = self.unread.get_or_insert_with(|| Unread {
                 slots: entry.slot..page.next,
                 topics: Selection(Vec::new()),
+                query: None,
             });
             unread.slots.end = page.next;
             match name {
-                Some(name) if unread.topics.contains(&name) => (),
-                Some(name) if unread.topics.0.len() < SELECTED_MAX => unread.topics.0.push(name),
+                Some(name) if unread.topics.contains(name) => (),
+                Some(name) if unread.topics.0.len() < SELECTED_MAX => {
+                    unread.topics.0.push(name.to_owned())
+                }
                 _ => unread.topics = self.selection.clone(),
             }
         }
     }
 
-    /// Queues a page of the unread changes. Changes nothing before its last `await`.
+    /// Queues a page of the unread changes. Cancel safe.
     async fn read_changes(&mut self) -> Result<(), Error> {
-        let Some(Unread { slots, topics }) = &mut self.unread else { return Ok(()) };
-        let query =
-            Query::CatchUp { topics: topics.clone(), scope: Scope::Keys, from: slots.start };
-        let page = match self.client.query(query).await? {
+        let Some(unread) = &mut self.unread else { return Ok(()) };
+        let answer = unread.query(&self.client).await;
+        unread.query = None;
+        // The task is cancelled only if its runtime has shut down, which also closes the client.
+        let page = match answer.map_err(|_| client::Error::Closed)?? {
             Answer::CatchUp { page, .. } => page,
             Answer::Gone { .. } => return self.skip_to_current_state().await,
             _ => return Err(Error::Unreadable),
         };
+        let slots = &mut unread.slots;
+        // In a long backlog, the queries cover every key anyway. The subscription skips that part,
+        // so that the node does not send it twice.
+        if unread.topics == self.selection && page.next < page.end && slots.end < page.end {
+            self.pages = self.client.session.subscribe(page.end).await?;
+            slots.end = page.end;
+        }
         // A later change would overtake those of the names that this query has not selected.
         for (slot, change) in page.changes.into_iter().filter(|(slot, _)| slots.contains(slot)) {
             match change {
@@ -156,6 +188,11 @@ impl Watch {
         slots.start = page.next;
         if page.next >= slots.end.min(page.end) {
             self.unread = None;
+        } else {
+            // The leader reads the next page while the caller handles this one. On a runtime with
+            // one thread, the query is sent only if this task yields.
+            unread.query(&self.client);
+            yield_now().await;
         }
         Ok(())
     }
@@ -188,10 +225,12 @@ impl ChangeQueue {
     }
 
     fn on_put(&mut self, value: KeyValue) {
-        if self.slots.get(&value.key).is_none_or(|known| *known < value.slot) {
-            self.slots.insert(value.key.clone(), value.slot);
-            self.pending.push_back(Change::Put(value));
+        match self.slots.get_mut(&value.key) {
+            Some(known) if *known >= value.slot => return,
+            Some(known) => *known = value.slot,
+            None => _ = self.slots.insert(value.key.clone(), value.slot),
         }
+        self.pending.push_back(Change::Put(value));
     }
 
     fn on_delete(&mut self, key: String) {

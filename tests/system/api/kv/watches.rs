@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use indelible::services::kv::{Change, KeyValue, Watch};
 use libtest_mimic::{Failed, Trial};
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::open_client;
@@ -18,6 +20,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("api::kv::watch_deletes_a_register_that_becomes_an_event_topic", former_register),
         test("api::kv::watch_always_equals_a_prefix_read", random_writes),
         test("api::kv::watch_reports_a_backlog_in_log_order", backlog),
+        test("api::kv::watch_continues_after_a_backlog_of_many_pages", long_backlog),
     ]
 }
 
@@ -120,5 +123,41 @@ async fn backlog() -> Result<(), Failed> {
             assert!(matches!(&change, Change::Put(it) if it.slot == slot), "{slot}: {change:?}");
         }
     }
+    Ok(())
+}
+
+/// Fails if a watch loses, repeats or reorders a change while its subscription skips a backlog, if
+/// it misses the writes that arrive meanwhile, or if a cancelled `recv` loses a page.
+async fn long_backlog() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let client = open_client(&cluster)?;
+    let mut watch = client.watch("app/").await?;
+    // These are more keys than a query can select, and their values fill several responses.
+    let keys: Vec<String> = (0..400).map(|number| format!("app/{number}")).collect();
+    let value = "x".repeat(3000);
+    let mut expected = try_join_all(keys.iter().map(|key| client.put(key, &value))).await?;
+    expected.sort_unstable();
+    let mut received = Vec::new();
+    while received.len() < expected.len() {
+        let cancelling = async {
+            loop {
+                if let Some(change) = watch.recv().now_or_never() {
+                    return change;
+                }
+                yield_now().await;
+            }
+        };
+        let Change::Put(KeyValue { slot, .. }) = timeout(TIMEOUT, cancelling).await?? else {
+            return Err("a key was reported as deleted".into());
+        };
+        received.push(slot);
+        if received.len() % 50 == 0 {
+            client.put("other", "").await?;
+            expected.push(client.put("app/late", "").await?);
+        }
+    }
+    assert_eq!(received, expected);
+    client.delete("app/0").await?;
+    assert_eq!(next_line(&mut watch).await?, "del app/0");
     Ok(())
 }
