@@ -40,23 +40,52 @@ pub(super) fn hash_of_encoded(encoded: &[u8]) -> u64 {
 
 /// A `BTreeMap` with an incremental hash of its content, and with the same encoding.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(transparent, bound(deserialize = "K: Ord + DeserializeOwned, V: DeserializeOwned"))]
-pub(super) struct HashedMap<K, V> {
-    map: BTreeMap<K, Row<V>>,
+#[serde(transparent, bound(serialize = "K: Serialize, V: Serialize"))]
+#[serde(bound(deserialize = "K: Ord + DeserializeOwned, V: DeserializeOwned, H: Default"))]
+pub(super) struct HashedMap<K, V, H = Cell<u64>> {
+    map: BTreeMap<K, Row<V, H>>,
     /// The result of the last call of `hash`, kept up to date. It is only a cache, so a map need
     /// not be told of an activation.
     #[serde(skip)]
     sum: RefCell<Option<Sum>>,
 }
 
+/// A [`HashedMap`] that hashes an item again when it is removed. It suits millions of tiny items,
+/// whose hashes would take a large share of the memory.
+pub(super) type CompactMap<K, V> = HashedMap<K, V, ()>;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-struct Row<V> {
+struct Row<V, H> {
     value: V,
     /// This item's part of the map's [`Sum`], if the map has one. Keeping it saves hashing the item
     /// again when it is replaced or removed.
     #[serde(skip)]
-    hash: Cell<u64>,
+    hash: H,
+}
+
+/// The place in which a row keeps its hash, if it has one.
+pub(super) trait HashCache: Default {
+    fn store(&self, hash: u64);
+    fn load(&self) -> Option<u64>;
+}
+
+impl HashCache for Cell<u64> {
+    fn store(&self, hash: u64) {
+        self.set(hash);
+    }
+
+    fn load(&self) -> Option<u64> {
+        Some(self.get())
+    }
+}
+
+impl HashCache for () {
+    fn store(&self, _hash: u64) {}
+
+    fn load(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The sum of the hashes of all items under one function.
@@ -74,22 +103,32 @@ pub(super) trait Lookup<K>: Ord + Serialize + ToOwned<Owned = K> {}
 impl<K, Q: Ord + Serialize + ToOwned<Owned = K> + ?Sized> Lookup<K> for Q {}
 
 impl Sum {
-    fn add(&mut self, key: &(impl Serialize + ?Sized), row: &Row<impl Serialize>) {
-        self.encoded.clear();
-        codec::encode_into(&mut self.encoded, &(key, &row.value));
-        row.hash.set(match self.function {
-            HashFunction::Fnv => hash_of_encoded(&self.encoded),
-            HashFunction::Xxh3 => hash_using(HashFunction::Xxh3, &self.encoded),
-        });
-        self.total = self.total.wrapping_add(row.hash.get());
+    fn add(&mut self, key: &(impl Serialize + ?Sized), row: &Row<impl Serialize, impl HashCache>) {
+        let hash = self.hash_item(key, &row.value);
+        row.hash.store(hash);
+        self.total = self.total.wrapping_add(hash);
     }
 
-    fn subtract<V>(&mut self, row: &Row<V>) {
-        self.total = self.total.wrapping_sub(row.hash.get());
+    fn subtract(
+        &mut self,
+        key: &(impl Serialize + ?Sized),
+        row: &Row<impl Serialize, impl HashCache>,
+    ) {
+        let hash = row.hash.load().unwrap_or_else(|| self.hash_item(key, &row.value));
+        self.total = self.total.wrapping_sub(hash);
+    }
+
+    fn hash_item(&mut self, key: &(impl Serialize + ?Sized), value: &impl Serialize) -> u64 {
+        self.encoded.clear();
+        codec::encode_into(&mut self.encoded, &(key, value));
+        match self.function {
+            HashFunction::Fnv => hash_of_encoded(&self.encoded),
+            HashFunction::Xxh3 => hash_using(HashFunction::Xxh3, &self.encoded),
+        }
     }
 }
 
-impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
+impl<K: Clone + Ord + Serialize, V: Serialize, H: HashCache> HashedMap<K, V, H> {
     pub(super) fn insert(&mut self, key: K, value: V) {
         self.replace(&key, value);
     }
@@ -113,10 +152,10 @@ impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
         K: Borrow<Q>,
     {
         let stored = self.map.get_mut(key);
-        let row = Row { value: value(stored.as_ref().map(|row| &row.value)), hash: Cell::new(0) };
+        let row = Row { value: value(stored.as_ref().map(|row| &row.value)), hash: H::default() };
         if let Some(sum) = self.sum.get_mut() {
             if let Some(previous) = &stored {
-                sum.subtract(previous);
+                sum.subtract(key, previous);
             }
             sum.add(key, &row);
         }
@@ -130,16 +169,16 @@ impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         let row = self.map.remove(key)?;
         if let Some(sum) = self.sum.get_mut() {
-            sum.subtract(&row);
+            sum.subtract(key, &row);
         }
         Some(row.value)
     }
 
     /// Removes the items that fail a test.
     pub(super) fn retain(&mut self, mut test: impl FnMut(&K, &V) -> bool) {
-        for (_, row) in self.map.extract_if(.., |key, row| !test(key, &row.value)) {
+        for (key, row) in self.map.extract_if(.., |key, row| !test(key, &row.value)) {
             if let Some(sum) = self.sum.get_mut() {
-                sum.subtract(&row);
+                sum.subtract(&key, &row);
             }
         }
     }
@@ -158,7 +197,7 @@ impl<K: Clone + Ord + Serialize, V: Serialize> HashedMap<K, V> {
 }
 
 /// The reads of a `BTreeMap`.
-impl<K: Ord, V> HashedMap<K, V> {
+impl<K: Ord, V, H> HashedMap<K, V, H> {
     pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -177,7 +216,7 @@ impl<K: Ord, V> HashedMap<K, V> {
     pub(super) fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(
         &self,
         range: R,
-    ) -> impl DoubleEndedIterator<Item = (&K, &V)> + use<'_, K, V, Q, R>
+    ) -> impl DoubleEndedIterator<Item = (&K, &V)> + use<'_, K, V, H, Q, R>
     where
         K: Borrow<Q>,
     {
@@ -205,13 +244,13 @@ impl<K: Ord, V> HashedMap<K, V> {
     }
 }
 
-impl<K, V> Default for HashedMap<K, V> {
+impl<K, V, H> Default for HashedMap<K, V, H> {
     fn default() -> Self {
         HashedMap { map: BTreeMap::new(), sum: RefCell::default() }
     }
 }
 
-pub(super) type SlotSet = HashedMap<Slot, ()>;
+pub(super) type SlotSet = CompactMap<Slot, ()>;
 
 #[cfg(test)]
 mod tests {
@@ -222,8 +261,13 @@ mod tests {
     /// Fails if the sum keeps the hash of a removed item, or that of the previous function.
     #[test]
     fn the_hash_of_a_map_depends_only_on_content_and_function() {
+        check_random_changes::<Cell<u64>>();
+        check_random_changes::<()>();
+    }
+
+    fn check_random_changes<H: HashCache>() {
         let mut rng = fastrand::Rng::with_seed(0);
-        let mut map = HashedMap::<u8, Vec<u8>>::default();
+        let mut map = HashedMap::<u8, Vec<u8>, H>::default();
         for step in 0..400 {
             let key = rng.u8(..6);
             match rng.u8(..5) {
@@ -252,7 +296,7 @@ mod tests {
     #[test]
     fn an_item_is_not_hashed_again_for_its_removal() {
         let count = Cell::new(0);
-        let mut map = HashedMap::default();
+        let mut map: HashedMap<_, _> = HashedMap::default();
         map.insert(1, Counted(&count));
         assert_ne!(map.hash(HashFunction::Xxh3), 0);
         count.set(0);

@@ -17,7 +17,7 @@ use super::super::messages::{
     VOTES_MAX,
 };
 use super::super::{Actor, ClaimId, Event, Name, Poll, Refusal};
-use super::hashed::{HashedMap, hash_of};
+use super::hashed::{CompactMap, HashedMap, hash_of};
 use crate::paxos::Slot;
 use crate::rsm::{Archive, Context, HashFunction};
 
@@ -31,7 +31,7 @@ pub(super) struct RoomPolls {
     /// The votes in open polls, by poll and folded name.
     votes: HashedMap<(PollId, Bytes), Vote>,
     /// The slot of the archive entry of each closed poll.
-    closed: HashedMap<PollId, Slot>,
+    closed: CompactMap<PollId, Slot>,
     #[serde(skip)]
     pub(super) tables: PollTables,
 }
