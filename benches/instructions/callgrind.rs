@@ -14,6 +14,16 @@ pub(crate) fn command(output: &Path) -> Command {
     valgrind
 }
 
+/// Runs a [`command`] to its end, and returns the number of instructions that it has collected.
+pub(crate) fn collect(valgrind: &mut Command) -> Outcome<u64> {
+    let output = valgrind.output().map_err(|error| format!("cannot run valgrind: {error}"))?;
+    let printed = String::from_utf8_lossy(&output.stderr);
+    match printed.lines().find_map(|line| line.split_once("Collected :")) {
+        Some((_, count)) if output.status.success() => Ok(count.trim().parse()?),
+        _ => Err(format!("{valgrind:?} has failed:\n{printed}").into()),
+    }
+}
+
 /// A process in callgrind. It is killed when this is dropped.
 pub(crate) struct Process {
     pub(crate) child: Child,

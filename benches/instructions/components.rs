@@ -46,14 +46,9 @@ pub(crate) fn run(name: &str) -> Outcome<()> {
 fn instructions(name: &str) -> Outcome<u64> {
     let mut valgrind = callgrind::command("/dev/null".as_ref());
     valgrind.arg("--toggle-collect=instructions::components::repeat");
-    valgrind.arg(std::env::current_exe()?).args([ROLE, name]);
-    let output = valgrind.output().map_err(|error| format!("cannot run valgrind: {error}"))?;
-    let printed = String::from_utf8_lossy(&output.stderr);
-    let count = printed.lines().find_map(|line| line.split_once("Collected :"));
-    match count {
-        Some((_, " 0")) => Err(format!("{name} has not reached `repeat`:\n{printed}").into()),
-        Some((_, count)) if output.status.success() => Ok(count.trim().parse()?),
-        _ => Err(format!("{name} failed under valgrind:\n{printed}").into()),
+    match callgrind::collect(valgrind.arg(std::env::current_exe()?).args([ROLE, name]))? {
+        0 => Err(format!("{name} has not reached `repeat`").into()),
+        count => Ok(count),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Counts the instructions of fixed work, and compares them with `benches/instructions.txt`.
 //!
 //! Unlike times, these counts hardly depend on the speed of the machine. `valgrind --tool=callgrind`
-//! counts the user-space instructions of single [`components`], and of the real processes that serve
-//! each of the [`workloads`].
+//! counts the user-space instructions of single [`components`], of one-shot [`commands`], and of
+//! the real processes that serve each of the [`workloads`].
 //!
 //! `make measure NAME=instructions` (Debian: valgrind) prints the counts whose names contain `PART`,
 //! and keeps the profiles of the processes for `callgrind_annotate`. `make measure NAME=check` also
@@ -14,6 +14,7 @@
 mod callgrind;
 #[path = "../throughput/cluster.rs"]
 mod cluster;
+mod commands;
 mod components;
 mod processes;
 #[path = "../../tests/system/support/records.rs"]
@@ -46,6 +47,7 @@ fn main() -> Outcome<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let count = |part: &str| -> Outcome<Vec<Count>> {
         let mut counts = components::count(part)?;
+        counts.extend(runtime.block_on(commands::count(part))?);
         counts.extend(runtime.block_on(processes::count(part))?);
         Ok(counts)
     };

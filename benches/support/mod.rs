@@ -62,6 +62,19 @@ pub(crate) fn new_store(path: &Path) -> Outcome<Store> {
     Ok(Store::open(path)?)
 }
 
+/// Returns the options of a local cluster with this number of nodes.
+pub(crate) fn options(nodes: u16) -> Options {
+    Options {
+        nodes,
+        data: data(),
+        keep: false,
+        program: program(),
+        allow_faults: false,
+        commit: Default::default(),
+        log: "warn".to_owned(),
+    }
+}
+
 /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
 pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
     start_logging(nodes, flags, "warn").await
@@ -69,15 +82,7 @@ pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
 
 /// Like [`start`], with this filter for `--log`.
 pub(crate) async fn start_logging(nodes: u16, flags: &[&str], log: &str) -> Outcome<LocalCluster> {
-    let mut cluster = LocalCluster::format(Options {
-        nodes,
-        data: data(),
-        keep: false,
-        program: program(),
-        allow_faults: false,
-        commit: Default::default(),
-        log: log.to_owned(),
-    })?;
+    let mut cluster = LocalCluster::format(Options { log: log.to_owned(), ..options(nodes) })?;
     cluster.set_flags(flags);
     cluster.start_all()?;
     cluster.ready(TIMEOUT).await?;
