@@ -50,7 +50,7 @@ pub(crate) async fn run(has_tls: bool, options: &Options, tables: &mut Tables) -
                 Watch::start(Roaming::all(&it.ports, connect))
             }
             System::Nats(it) => Watch::start(Roaming::all(&it.ports, nats::Caller::connect)),
-            System::Echo(_) => continue,
+            System::Echo(_) | System::Floor(_) => continue,
         };
         for (signal, fault) in FAULTS {
             let mut gaps = Vec::new();

@@ -7,7 +7,7 @@
 //! `PATH` is reported and left out. The run ends with the tables of docs/performance.md.
 //!
 //! Client N of Indelible, etcd and ZooKeeper overwrites or reads the key `bench/N`. The clients of
-//! NATS append to one stream.
+//! NATS append to one stream. The parts `short` and `long` also measure the [`floor`].
 //!
 //! `make bench-peers PART="long reads"` runs some of the [`PARTS`]. `--peers` selects some of the
 //! [`PEERS`] or `none`, and `--against PROGRAM` adds another build of Indelible.
@@ -19,6 +19,7 @@ mod api;
 mod echo;
 mod etcd;
 mod failover;
+mod floor;
 mod gateway;
 mod load;
 mod nats;
@@ -99,6 +100,9 @@ fn main() -> Outcome<()> {
     let mut args = std::env::args().skip(1).filter(|arg| arg != "--bench").peekable();
     if args.peek().is_some_and(|first| first == echo::ROLE) {
         return echo::serve();
+    }
+    if args.next_if_eq(floor::ROLE).is_some() {
+        return floor::serve(args);
     }
     let options = parse(args)?;
     // Several threads would wake each other on the cores that the servers need.
@@ -213,15 +217,18 @@ async fn run(
             running.insert(Running { layout, systems, folder })
         }
     };
-    let echo = match part {
-        "short" => Some(System::Echo(echo::start(folder.path()).await?)),
-        _ => None,
-    };
+    let mut baselines = Vec::new();
+    if matches!(part, "short" | "long") {
+        baselines.push(System::Floor(floor::start(folder.path()).await?));
+    }
+    if part == "short" {
+        baselines.push(System::Echo(echo::start(folder.path()).await?));
+    }
     let mut report = Report::default();
     println!("one fdatasync takes {:?}", servers::sync_time(folder.path())?);
     // One case after the other, because a JVM optimises for the load that it has seen last.
     for case in cases {
-        let systems = || systems.iter().chain(&echo).filter(|it| it.supports(case));
+        let systems = || systems.iter().chain(&baselines).filter(|it| it.supports(case));
         for system in systems() {
             println!("warm-up of {}: {:?}", system.name(), system.warm_up(case).await?);
         }

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 
 use super::echo::Echo;
 use super::etcd::{self, Etcd};
+use super::floor::Floor;
 use super::load::{self, Case, Measured, Plan, Reading, Session};
 use super::nats::{self, Nats};
 use super::ours::{self, Ours};
@@ -26,6 +27,8 @@ pub(crate) enum System {
     Nats(Nats),
     /// An echo server, as a baseline without consensus or disk.
     Echo(Echo),
+    /// Three nodes that only copy and fsync bytes, as a baseline without consensus.
+    Floor(Floor),
 }
 
 impl System {
@@ -69,7 +72,8 @@ impl System {
 
     /// Whether the system has the requests of this case.
     pub(crate) fn supports(&self, case: Case) -> bool {
-        case.bytes.is_some() || !matches!(self, System::Nats(_) | System::Echo(_))
+        case.bytes.is_some()
+            || !matches!(self, System::Nats(_) | System::Echo(_) | System::Floor(_))
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -79,6 +83,7 @@ impl System {
             System::ZooKeeper(_) => "zookeeper",
             System::Nats(nats) => nats.name,
             System::Echo(_) => "echo",
+            System::Floor(_) => "floor",
         }
     }
 
@@ -90,6 +95,7 @@ impl System {
             System::ZooKeeper(zookeeper) => &zookeeper.servers,
             System::Nats(nats) => &nats.servers,
             System::Echo(echo) => &echo.servers,
+            System::Floor(floor) => &floor.servers,
         })
     }
 
@@ -100,6 +106,7 @@ impl System {
             System::ZooKeeper(zookeeper) => &mut zookeeper.servers[index],
             System::Nats(nats) => &mut nats.servers[index],
             System::Echo(echo) => &mut echo.servers[index],
+            System::Floor(floor) => &mut floor.servers[index],
         }
     }
 
@@ -110,7 +117,7 @@ impl System {
             System::Etcd(etcd) => retry(|| etcd.leader()).await,
             System::ZooKeeper(zookeeper) => retry(|| zookeeper.leader()).await,
             System::Nats(nats) => retry(|| nats.leader()).await,
-            System::Echo(_) => Ok(0),
+            System::Echo(_) | System::Floor(_) => Ok(0),
         }
     }
 
@@ -159,6 +166,7 @@ impl System {
             (System::ZooKeeper(it), _) => run(load, async |_| it.session(leader).await).await,
             (System::Nats(nats), _) => run(load, async |_| nats.session(leader).await).await,
             (System::Echo(echo), _) => run(load, async |_| echo.session().await).await,
+            (System::Floor(floor), _) => run(load, async |_| floor.session().await).await,
         }
     }
 }

@@ -118,6 +118,7 @@ fn heading(system: &str) -> &str {
         "other" => "the other build",
         "other-sled" => "the other build, sled mode",
         "zookeeper" => "ZooKeeper",
+        "floor" => "Floor (only copies and fsyncs)",
         nats::SYNCED => "NATS (appends), sync always",
         nats::UNSYNCED => "NATS (appends), default (can lose acknowledged writes)",
         name => name,
