@@ -124,6 +124,9 @@ struct Model {
     mark: Mark,
     /// The mark that the last start has written. The high-water file is never behind it.
     mark_at_start: Mark,
+    /// The values that a start has removed, until the next commit is acknowledged. Damage that
+    /// hides the removal until then has the same effect as a crash just before it.
+    removed: BTreeMap<u64, Vec<u8>>,
     /// The number of accepted slots; each commit has one.
     slots: u64,
     /// The commit in progress, with the log's mark after that commit.
@@ -213,9 +216,13 @@ impl World {
         corruption::check(&mut self.corruption_rng, &self.machine, &self.model)
             .map_err(End::Violated)?;
         self.model.mark_at_start = self.model.mark;
-        if let Some(file) = &mut self.machine.state().sled_bytes {
+        let mut state = self.machine.state();
+        if let Some(file) = &mut state.sled_bytes {
             file.start();
+            let unacknowledged = state.sled.range(self.model.mark.next..);
+            self.model.removed.extend(unacknowledged.map(|(at, value)| (*at, value.clone())));
         }
+        drop(state);
         Ok((found.open(Box::new(self.machine.clone()), torn, left)?, encoder))
     }
 
@@ -309,6 +316,7 @@ impl Model {
         self.values = self.values.split_off(&trimmed.end);
         self.mark = mark;
         self.slots += 1;
+        self.removed.clear();
     }
 
     /// Checks the values recovered at a start. A node relies on all recovered values, so a commit

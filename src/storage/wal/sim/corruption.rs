@@ -184,8 +184,11 @@ fn check_values(
     pending: &BTreeMap<u64, Vec<u8>>,
 ) -> Result<(), Violation> {
     for (number, value) in values.iter().filter(|(number, _)| *number >= model.first()) {
-        let expected = model.values.get(number).or_else(|| pending.get(number));
-        if expected.is_none_or(|expected| expected != value) {
+        let possible = match model.values.get(number) {
+            Some(acknowledged) => [Some(acknowledged), None],
+            None => [pending.get(number), model.removed.get(number)],
+        };
+        if !possible.into_iter().flatten().any(|possible| possible == value) {
             return Err(format!(
                 "log record {number} was recovered with content that it never had"
             ));
