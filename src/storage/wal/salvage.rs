@@ -286,6 +286,21 @@ mod tests {
         assert_eq!(confirmed(&log(&[&[1], &[9]]), &current[1..]), [0, 2]);
     }
 
+    /// The first attempt was torn after one value, and damage hides its successor's first value.
+    #[test]
+    fn a_torn_commit_does_not_complete_its_successor() {
+        let attempt = |first: u64| {
+            let commands = (first..first + 2000).map(command).collect();
+            let run = Run { ballot: ballot(1, 2), after: Slot(0), first: Slot(0), commands };
+            let commit = LogEncoder::fresh(FINGERPRINT).write(&[Record::Accepted(run)]);
+            Vec::from_iter((0..).zip(commit.values.into_iter().map(Bytes::from)))
+        };
+        let (torn, successor) = (attempt(0), attempt(1));
+        let later = Vec::from_iter(1..successor.len() as u64);
+        assert!(!later.is_empty(), "the commit has several values");
+        assert_eq!(confirmed(&torn[..1], &successor[1..]), later);
+    }
+
     #[test]
     fn commits_whose_summaries_disagree_are_both_doubtful() {
         let current = log(&[&[1], &[2], &[3], &[4]]);
