@@ -48,13 +48,13 @@ pub(super) fn read(
     identity: &Identity,
     written: Mark,
 ) -> Result<AcceptedLog, Error> {
+    sled_repair::refuse_blobs(&store.join("log"))?;
     let sled = read_sled_file(store)?;
     LogFiles { store, sled, device, fingerprint: identity.fingerprint() }.load(written)
 }
 
 fn read_sled_file(store: &Path) -> Result<SledFile<File>, Error> {
     let folder = store.join("log");
-    sled_repair::refuse_blobs(&folder)?;
     let (path, index) = sled_repair::current_files(&folder)?;
     let read = File::open(&path).and_then(|file| SledFile::read(file, &index));
     read.map_err(|error| Error::io(&path, error))

@@ -10,7 +10,7 @@ use crate::paxos::{
 use crate::storage::wal::device::BLOCK_BYTES;
 use crate::storage::wal::repair::Summary;
 use crate::storage::wal::sled_log::SEGMENT_BYTES;
-use crate::storage::wal::{CommitMode, Contents, Error, group};
+use crate::storage::wal::{CommitMode, Contents, Error, group, load};
 use crate::test_counts::count;
 
 fn message(body: Vec<u8>) -> Command {
@@ -211,6 +211,16 @@ fn an_interrupted_repair_is_finished() {
         assert_eq!(case.open().expect("repaired").load().expect("loads"), expected);
         assert!(!case.file("log/rewritten").exists());
     }
+}
+
+/// Fails if a file that makes the node refuse also hides the intact values from a backup.
+#[test]
+fn a_blob_hides_no_value_from_the_tools() {
+    let case = TestStore::with(&votes(0..3, 100));
+    fs::write(case.file("log/blobs/7"), "a page").expect("written");
+    assert!(case.damage().contains("blob"));
+    let values = load::readable_values(&case.path, identity(NODE).fingerprint());
+    assert_eq!(values.expect("read").len(), 3);
 }
 
 /// Fails if the tail is read only from a signpost.
