@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::harness::{DemoHarness, print_command, replicas, wait_until};
 use super::{Error, program};
+use crate::threads;
 
 /// The flag with which the replicas soon have history that only their archives hold.
 pub(super) const FLAG: &str = "--snapshot-every=200";
@@ -44,7 +45,8 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     let (program, folder) = (program.to_owned(), harness.cluster.folder().to_owned());
     let verify = ["verify", "-f", "cluster.toml"];
     // On a thread of its own, so that the clients go on.
-    let verifying = tokio::task::spawn_blocking(move || program::run(&program, &folder, verify));
+    let verifying =
+        threads::spawn_awaited("verify", move || program::run(&program, &folder, verify))?;
     let output = verifying.await.map_err(std::io::Error::other)??;
     print_command(harness.out, &verify.join(" "), &output.success("verify")?)?;
     for (id, path, original) in originals {

@@ -11,6 +11,7 @@ mod process_group;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{self, Write};
+use std::mem::DropGuard;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -135,17 +136,16 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     let cannot_track = probe_disks(&cases)?;
     let is_over = AtomicBool::new(false);
     let verdicts = thread::scope(|scope| {
+        // The scope waits for the threads, also after an error.
+        let _stop = DropGuard::new((), |()| is_over.store(true, Ordering::Relaxed));
         for _ in 0..args.busy {
-            scope.spawn(|| {
+            threads::spawn_scoped(scope, "busy", || {
                 while !is_over.load(Ordering::Relaxed) {
                     std::hint::spin_loop();
                 }
-            });
+            })?;
         }
-        let verdicts =
-            run_all(args, command.trim(), &cases, page.as_ref(), cannot_track.as_deref());
-        is_over.store(true, Ordering::Relaxed);
-        verdicts
+        run_all(args, command.trim(), &cases, page.as_ref(), cannot_track.as_deref())
     })
     .map_err(system)?;
     writeln!(io::stdout(), "{}", summary(&verdicts)).map_err(system)?;

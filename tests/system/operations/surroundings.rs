@@ -29,6 +29,7 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test_if("operations::surroundings::node_survives_the_process_limit", limits, at_limit),
         test_if("operations::surroundings::a_node_without_threads_names_the_limit", limits, start),
+        test_if("operations::surroundings::tools_without_threads_name_the_limit", limits, tools),
         test("operations::surroundings::jobs_and_submissions_keep_their_huge_pages", huge_pages),
         test("operations::surroundings::the_master_works_in_a_latin1_directory", latin1),
         test_if(
@@ -128,6 +129,21 @@ async fn start() -> Result<(), Failed> {
         assert!(log.contains("cannot start a thread") && log.contains("ulimit -u"), "{log}");
     }
     Err("the node never starts".into())
+}
+
+/// Fails if a command panics or hangs when only some of its threads can start.
+async fn tools() -> Result<(), Failed> {
+    let limited = Limited::new()?;
+    for (name, text) in [("COMMAND", "true"), ("one.test", "start 1 1\n"), ("one.sol", "")] {
+        let path = limited.directory.path().join(name);
+        fs::write(&path, text)?;
+        fs::set_permissions(path, Permissions::from_mode(0o644))?;
+    }
+    for line in ["sim --wal --count=100000 --jobs=20", "grade one.test --busy=20"] {
+        let mut tool = limited.as_user("prlimit", &format!("--nproc=6 ./indelible {line}"));
+        tool.run()?.fails(INTERNAL, "cannot start a thread")?;
+    }
+    Ok(())
 }
 
 /// Fails if a user's program inherits the allocator's setting for huge pages, or loses that of its

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::spawn_blocking;
 
 use super::export::{self, Table};
 use super::frames::{Line, PART_BYTES, ToPage};
@@ -18,6 +17,7 @@ use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all;
 use crate::services::chat::Message;
+use crate::threads;
 use crate::wire::client::Entry;
 
 /// The number of lines that a new page shows, and that it gets when it asks for older ones.
@@ -149,7 +149,8 @@ async fn answer_one(hub: &Hub, query: HistoryQuery, out: &Out) -> Option<()> {
         HistoryQuery::Qr(text) => {
             // A large code takes some milliseconds, during which other tabs must go on.
             let _permit = hub.searches.acquire().await.ok()?;
-            spawn_blocking(|| ToPage::Qr { rows: qr::rows(&text), text }).await.ok()?
+            let encode = || ToPage::Qr { rows: qr::rows(&text), text };
+            threads::spawn_awaited("qr", encode).ok()?.await.ok()?
         }
     };
     out.send(&answer).await;

@@ -3,14 +3,13 @@
 //! The nodes treat names that look alike as one name, and refuse both with the same reply. Only the
 //! list of names shows which case it is, and the remedies differ.
 
-use tokio::task::spawn_blocking;
-
 use super::person::sentence;
 use super::text::shown;
 use crate::services::all::client::{Error, RoomClient};
 use crate::services::all::fold::look_alike;
 use crate::services::all::messages::Holder;
 use crate::services::all::{Name, Refusal};
+use crate::threads;
 
 const TAKEN: &str = "This name is already taken. Choose a different name. If the name is yours, \
     paste your sign-in key here. To find the key, click your name in your original browser.";
@@ -32,8 +31,9 @@ pub(super) async fn explain(
     };
     let Ok(held) = room.names().await else { return sentence(refusal) };
     // The skeletons of a full room take a while, during which other tabs must go on.
-    let text = spawn_blocking(move || text_for(&name, refusal, &held, has_moderator)).await;
-    text.unwrap_or_else(|_| sentence(refusal))
+    let explain = move || text_for(&name, refusal, &held, has_moderator);
+    let Ok(text) = threads::spawn_awaited("names", explain) else { return sentence(refusal) };
+    text.await.unwrap_or_else(|_| sentence(refusal))
 }
 
 fn text_for(name: &Name, refusal: Refusal, held: &[(Name, Holder)], has_moderator: bool) -> String {
