@@ -110,7 +110,7 @@ pub(super) fn scan(source: &impl Source, index: &Index) -> io::Result<Scan> {
         } else if segment.number > expected {
             scanner.close();
         }
-        buffer.fill(source, segment.offset, source.segment_bytes())?;
+        buffer.fill(source, segment.offset)?;
         scanner.read_segment(segment, &buffer);
         expected = segment.number + 1;
     }
@@ -126,15 +126,21 @@ fn list_segments(source: &impl Source, buffer: &mut Buffer) -> io::Result<(Vec<S
     let segment_bytes = source.segment_bytes();
     let mut segments = Vec::new();
     let mut durable = 0;
-    for offset in (0..source.bytes()?).step_by(segment_bytes) {
-        buffer.fill(source, offset, SEGMENT_HEADER_BYTES)?;
-        if let Some(header) = SegmentHeader::parse(&buffer.bytes) {
+    let file_bytes = source.bytes()?;
+    for offset in (0..file_bytes).step_by(segment_bytes) {
+        // An unreadable header is left to `fill`, which finds and records the block.
+        let mut header = [0; SEGMENT_HEADER_BYTES];
+        let is_complete = offset + SEGMENT_HEADER_BYTES as u64 <= file_bytes;
+        if is_complete
+            && try_read(source, &mut header, offset, READ_ATTEMPTS)?
+            && let Some(header) = SegmentHeader::parse(&header)
+        {
             let number = header.position / segment_bytes as u64;
             segments.push(Segment { number, offset, has_header: true });
             durable = durable.max(header.durable);
             continue;
         }
-        buffer.fill(source, offset, segment_bytes)?;
+        buffer.fill(source, offset)?;
         // A reused segment may still hold older frames, but they come last.
         let first = buffer.find_frame(SEGMENT_HEADER_BYTES);
         let number = first.map(|(_, frame)| frame.segment);
@@ -265,7 +271,7 @@ fn is_zero(bytes: &[u8]) -> bool {
     *bytes == [0; BLOCK_BYTES][..bytes.len()]
 }
 
-/// A part of the file in memory, with zeros in place of unreadable blocks.
+/// One segment in memory, with zeros in place of unreadable blocks.
 #[derive(Default)]
 struct Buffer {
     bytes: Vec<u8>,
@@ -276,12 +282,10 @@ struct Buffer {
 }
 
 impl Buffer {
-    /// Reads `length` bytes at `offset`, or up to the end of the file.
-    fn fill(&mut self, source: &impl Source, offset: u64, length: usize) -> io::Result<()> {
-        let length = (length as u64).min(source.bytes()?.saturating_sub(offset)) as usize;
-        if self.bytes.len() != length {
-            self.bytes = vec![0; length];
-        }
+    /// Reads the segment at `offset`, which the end of the file may cut short.
+    fn fill(&mut self, source: &impl Source, offset: u64) -> io::Result<()> {
+        let left = source.bytes()?.saturating_sub(offset);
+        self.bytes.resize(left.min(source.segment_bytes() as u64) as usize, 0);
         self.unreadable.clear();
         if try_read(source, &mut self.bytes, offset, 1)? {
             return Ok(());
