@@ -1,9 +1,10 @@
-//! `kv del --prefix`: lists the matching keys, asks for confirmation, and deletes them one by one.
+//! `kv del --prefix`: lists the matching keys, asks for confirmation, and deletes each of them.
 //!
 //! Invariant: a key is deleted only if it still has the value that it had when it was listed.
 
 use std::io::{self, Write};
 
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::DelArgs;
@@ -16,6 +17,9 @@ use crate::services::kv::{Condition, Error, KvClient};
 
 /// The number of names that are shown before the question.
 const SHOWN_NAMES_MAX: usize = 10;
+
+/// The number of deletions that are sent together, so that they share their fsyncs.
+const BATCH_KEYS_MAX: usize = 64;
 
 const WARNING: &str = "Deleting these keys cannot be undone.";
 
@@ -73,17 +77,28 @@ async fn delete_all(
     listed: &[(String, Slot)],
     counts: &mut Counts,
 ) -> Result<(), Failure> {
-    for (name, slot) in listed {
+    for batch in listed.chunks(BATCH_KEYS_MAX) {
         // The name of a register need not be a valid key, so `delete_if` could refuse it.
-        match client.write(name, Action::DeleteKey, Condition::LastSlot(*slot)).await {
-            // It does not matter who has deleted the key.
-            Ok(_) | Err(Error::Conflict { last_slot: None }) => counts.deleted += 1,
-            Err(Error::Conflict { .. } | Error::EventTopic(_)) => {
-                counts.skipped += 1;
-                // A closed standard error must not stop the remaining deletions.
-                let _ = writeln!(io::stderr(), "indelible: skipped {name} because it has changed");
+        let deletions = batch
+            .iter()
+            .map(|(name, slot)| client.write(name, Action::DeleteKey, Condition::LastSlot(*slot)));
+        let mut failure = None;
+        // The whole batch is counted, also after an error.
+        for ((name, _), result) in batch.iter().zip(join_all(deletions).await) {
+            match result {
+                // It does not matter who has deleted the key.
+                Ok(_) | Err(Error::Conflict { last_slot: None }) => counts.deleted += 1,
+                Err(Error::Conflict { .. } | Error::EventTopic(_)) => {
+                    counts.skipped += 1;
+                    // A closed standard error must not stop the remaining deletions.
+                    let _ =
+                        writeln!(io::stderr(), "indelible: skipped {name} because it has changed");
+                }
+                Err(error) => failure = failure.or(Some(error)),
             }
-            Err(error) => return Err(write_failure(error)),
+        }
+        if let Some(error) = failure {
+            return Err(write_failure(error));
         }
     }
     Ok(())

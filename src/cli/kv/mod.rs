@@ -117,8 +117,8 @@ struct GetArgs {
 ///
 /// With --prefix, `del` lists the keys that start with KEY, so `app` also matches `apple`. It shows
 /// the count and the first ten names, and asks for confirmation; a script must pass --yes. It then
-/// deletes them one by one, and skips any that have changed since they were listed. It prints how
-/// many it deleted and skipped. If the command is interrupted, run it again.
+/// deletes them, and skips any that have changed since they were listed. It prints how many it
+/// deleted and skipped. If the command is interrupted, run it again.
 ///
 /// Exit status: 1 if the --if-last condition is false, if a changed key was skipped, or if you
 /// declined; 64 if KEY is an event topic; 69 if the cluster did not respond, in which case the key

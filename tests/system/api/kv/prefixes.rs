@@ -343,6 +343,12 @@ async fn confirmation() -> Result<(), Failed> {
         let output = kv(&cluster, "del --prefix app/ --json --yes").run()?.prints(0, "")?;
         assert_eq!(output.json(), json!({ "deleted": deleted, "skipped": 0 }));
     }
+
+    // These keys need several batches, of which the last is not full.
+    let keys = Vec::from_iter((0..150).map(|number| format!("app/{number}")));
+    futures_util::future::try_join_all(keys.iter().map(|key| client.put(key, "1"))).await?;
+    kv(&cluster, "del --prefix app/ --yes").run()?.prints(0, "deleted 150, skipped 0")?;
+    assert_eq!(list()?, "");
     Ok(())
 }
 
