@@ -12,7 +12,7 @@ use super::group;
 use super::identity::Identity;
 use super::journal::{self, LoadedLog};
 use super::log_codec::{self, DecodedLog, Fault, Mark};
-use super::salvage::{self, Salvaged};
+use super::salvage::{self, Age, View};
 use super::sled_file::{End, SledFile, Source};
 use super::sled_repair;
 
@@ -96,12 +96,14 @@ impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
 
     /// The values that a salvage confirms, whether or not the node may vote from them.
     pub(super) fn confirmed_values(&self) -> Result<Vec<(u64, Bytes)>, Error> {
-        Ok(self.gather(self.sled.last_end())?.values)
+        let mut views = self.views(self.sled.last_end())?;
+        // Without the check of the high-water mark, the file may have lost any part of its end.
+        views.iter_mut().for_each(|view| view.age = Age::Earlier);
+        Ok(salvage::salvage(views, &self.device, self.fingerprint)?.values)
     }
 
-    fn gather(&self, end: End) -> Result<Salvaged, Error> {
-        let views = self.sled.views(end).map_err(|error| sled_error(self.store, error))?;
-        salvage::salvage(views, &self.device, self.fingerprint)
+    fn views(&self, end: End) -> Result<Vec<View>, Error> {
+        self.sled.views(end).map_err(|error| sled_error(self.store, error))
     }
 
     fn load_intact(
@@ -115,7 +117,7 @@ impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
     }
 
     fn salvage(&self, end: End, written: Mark) -> Result<AcceptedLog, Error> {
-        let salvaged = self.gather(end)?;
+        let salvaged = salvage::salvage(self.views(end)?, &self.device, self.fingerprint)?;
         if let Some(fault) = salvaged.fault {
             return Err(self.refusal(fault));
         }

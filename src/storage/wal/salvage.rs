@@ -20,9 +20,10 @@
 //! The third case leaves no value behind. In the other two, the next start removes the values
 //! before it writes anything else. So in any view, only the highest commit can be one that was
 //! dropped later, and every value below it is confirmed. The highest commit is confirmed if it is
-//! complete and fits in the tail, or if the view is current. This holds even if the twin that
-//! replaced a dropped value is no longer visible, and for the commit just before a gap. It holds
-//! for each value separately, so no long commit is spliced from two attempts.
+//! complete and fits in the tail, or if the view is current and no value is known beyond it. This
+//! holds even if the twin that replaced a dropped value is no longer visible, and for the commit
+//! just before a gap. It holds for each value separately, so no long commit is spliced from two
+//! attempts.
 //!
 //! Two checks guard against a history that this argument does not cover. Two different values with
 //! one number are both doubtful. If a commit's summary does not follow from its predecessor, both
@@ -106,6 +107,8 @@ struct Evidence {
     /// The first value seen with each number.
     seen: BTreeMap<u64, Bytes>,
     confirmed: BTreeSet<u64>,
+    /// The highest commit of a current view, if a start could have dropped it.
+    confirmed_if_last: Vec<u64>,
     /// The numbers of values that are doubtful even if a view confirms them.
     disputed: BTreeSet<u64>,
     /// The runs of the tail that signposts name.
@@ -189,10 +192,12 @@ impl Evidence {
             // The step was interrupted. The tail has this commit, unless it was never acknowledged.
             highest_commit.clear();
         }
-        let is_final = is_current || self.is_never_dropped(&highest_commit);
         self.confirmed.extend(values.keys());
-        if is_final {
-            self.confirmed.extend(highest_commit.iter().map(|(number, _)| number));
+        let numbers = highest_commit.iter().map(|(number, _)| *number);
+        if self.is_never_dropped(&highest_commit) {
+            self.confirmed.extend(numbers);
+        } else if is_current {
+            self.confirmed_if_last.extend(numbers);
         }
         if is_current {
             let end = highest_commit.last().map_or(highest, |(number, _)| number + 1);
@@ -217,7 +222,11 @@ impl Evidence {
         }
     }
 
-    fn conclude(self) -> Salvaged {
+    fn conclude(mut self) -> Salvaged {
+        // If the log went further, the file has lost its end, which may have removed this commit.
+        if self.confirmed_if_last.last() == self.seen.keys().next_back() {
+            self.confirmed.extend(&self.confirmed_if_last);
+        }
         let is_confirmed =
             |number: &u64| self.confirmed.contains(number) && !self.disputed.contains(number);
         let (mut values, doubtful): (Vec<_>, Vec<_>) =
@@ -299,6 +308,17 @@ mod tests {
         let later = Vec::from_iter(1..successor.len() as u64);
         assert!(!later.is_empty(), "the commit has several values");
         assert_eq!(confirmed(&torn[..1], &successor[1..]), later);
+    }
+
+    /// Damage has zeroed the end of sled's file, including the removal of a torn commit.
+    #[test]
+    fn a_current_view_confirms_no_torn_commit_that_others_follow() {
+        let commands = (0..2000).map(command).collect();
+        let run = Run { ballot: ballot(1, 2), after: Slot(0), first: Slot(0), commands };
+        let mut torn = LogEncoder::fresh(FINGERPRINT).write(&[Record::Accepted(run)]);
+        let torn = [(0, torn.values.remove(0).into())];
+        assert_eq!(confirmed(&[], &torn), [0]);
+        assert_eq!(confirmed(&log(&[&[1], &[2], &[3]])[2..], &torn), [2]);
     }
 
     #[test]
