@@ -126,7 +126,7 @@ struct Model {
     mark_at_start: Mark,
     /// The values that a start has removed, until the next commit is acknowledged. Damage that
     /// hides the removal until then has the same effect as a crash just before it.
-    removed: BTreeMap<u64, Vec<u8>>,
+    removed: Vec<(u64, Vec<u8>)>,
     /// The number of accepted slots; each commit has one.
     slots: u64,
     /// The commit in progress, with the log's mark after that commit.

@@ -184,11 +184,14 @@ fn check_values(
     pending: &BTreeMap<u64, Vec<u8>>,
 ) -> Result<(), Violation> {
     for (number, value) in values.iter().filter(|(number, _)| *number >= model.first()) {
-        let possible = match model.values.get(number) {
-            Some(acknowledged) => [Some(acknowledged), None],
-            None => [pending.get(number), model.removed.get(number)],
+        let is_possible = match model.values.get(number) {
+            Some(acknowledged) => acknowledged == value,
+            None => {
+                let removed = model.removed.iter().map(|(at, bytes)| (at, bytes));
+                pending.iter().chain(removed).any(|(at, bytes)| at == number && bytes == value)
+            }
         };
-        if !possible.into_iter().flatten().any(|possible| possible == value) {
+        if !is_possible {
             return Err(format!(
                 "log record {number} was recovered with content that it never had"
             ));
