@@ -154,7 +154,7 @@ impl LeaseState {
 
     /// The time of the next keep-alive or `End` message, if one is scheduled.
     pub(super) fn due_at(&self) -> Option<Instant> {
-        self.due.filter(|_| self.is_active())
+        if self.is_active() { self.due } else { None }
     }
 
     /// Returns the keep-alive or `End` message that is due, if any.

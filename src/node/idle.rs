@@ -18,7 +18,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return 0;
         }
         // Only a leader proposes wake-ups.
-        let deadline_ms = self.executor.deadline().filter(|_| self.replica.is_leading());
+        let deadline_ms = if self.replica.is_leading() { self.executor.deadline() } else { None };
         let until_wakeup = deadline_ms.map(|at_ms| at_ms.saturating_sub(self.clocks.time_ms()));
         let others = [until_wakeup, self.leasing.idle_ms()];
         others.into_iter().flatten().fold(self.replica.idle_ticks(), u64::min)
