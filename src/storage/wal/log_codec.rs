@@ -226,7 +226,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
         records.into_iter().map(move |record| (number, record))
     };
     let records: Vec<(u64, Record)> = groups.into_iter().flat_map(numbered).collect();
-    let promised = replay(&records).promised();
+    let promised = records.iter().filter_map(|(_, record)| record.promised()).max();
     // A candidate may rely on that promise. Without it, this node could vote in a lower ballot.
     if promised < written.promised {
         return Err(Fault::Damaged(
