@@ -52,6 +52,11 @@ impl MultiplexedSessions {
         self.recent.entry(session).or_insert_with(queue).clone()
     }
 
+    /// Whether the connection has recently carried a call.
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.recent.is_empty() || !self.older.is_empty()
+    }
+
     /// Closes the queues of the sessions that have had no call for a whole period.
     pub(super) fn expire(&mut self, now: Instant) {
         if now >= self.period_began + ROUTE_TIMEOUT || self.recent.len() >= SESSIONS_MAX {

@@ -45,6 +45,9 @@ pub(crate) enum Job {
     Page(Slot, PageFilter, oneshot::Sender<Option<Page>>),
     /// A call of the node, for a request that is answered within one turn of the loop.
     Call(NodeCall),
+    /// A status request with this id, whose connection goes on reading. The loop answers it at
+    /// once, because a client ignores the rejections that arrive before this answer.
+    Barrier(u64, ReplyQueue),
     /// A client's watch of a query.
     Watch(Watch),
     /// A request for the alerts that the event loop knows.

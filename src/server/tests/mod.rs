@@ -1,6 +1,7 @@
 //! Tests of whole servers in one process, with real sockets and with logs in memory.
 
 mod bad_clients;
+mod barriers;
 mod extremes;
 mod first_requests;
 mod large_states;
