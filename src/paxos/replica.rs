@@ -566,11 +566,8 @@ impl Replica {
         if self.has_complete_log() {
             return;
         }
-        let mut others: Vec<NodeId> = self.config.peers().collect();
-        if others.is_empty() {
-            // A single-member cluster may still have a learner with a copy of the log.
-            others = self.config.learners();
-        }
+        // A learner may have the only intact copy.
+        let others: Vec<NodeId> = self.config.peers().chain(self.config.learners()).collect();
         // Any one peer may be down, or may have lost the same slots.
         let turn = self.now / self.config.timing.heartbeat_ticks;
         if let Some(peer) = others.get(turn as usize % others.len().max(1)) {
