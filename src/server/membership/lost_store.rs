@@ -64,15 +64,19 @@ pub(crate) fn weigh(
     }
     // A cluster of one has nobody to wait for, and gets the refusal of `replace`.
     let needed = if others == 0 { 0 } else { others / 2 + 1 };
-    if voters.len() >= needed {
-        return Evidence::Confirmed;
-    }
+    // Half of the members identify the cluster, but cannot replace a store. The others may be
+    // founding stores that wait for this one.
+    let may_be_awaited = voters.len() < answers.len() && 2 * voters.len() == usize::from(members);
     // The refusal may have come through a stale address, and a new cluster would wait for this
     // member for ever. Going back is safe: a founding store votes only after all members agree.
-    if founding.is_some_and(|founding| !knows_other_store(answers, node, founding)) {
-        return Evidence::NoLoss;
+    let may_be_new = founding.is_some_and(|founding| !knows_other_store(answers, node, founding));
+    if may_be_new && (voters.len() < needed || may_be_awaited) {
+        Evidence::NoLoss
+    } else if voters.len() < needed {
+        Evidence::Missing(needed - voters.len())
+    } else {
+        Evidence::Confirmed
     }
-    Evidence::Missing(needed - voters.len())
 }
 
 fn knows_other_store(answers: &[Answer], node: NodeId, founding: Incarnation) -> bool {
