@@ -336,6 +336,20 @@ mod tests {
         }
     }
 
+    /// These situations occur in about one of 20,000 seeds each.
+    #[test]
+    #[ignore = "full tier"]
+    fn seeds_of_rare_situations() {
+        let cases = [
+            (7_303_412, "a stranger stops one of four founders while another still waits for it"),
+            (7_310_192, "both replicas stall at a truncation, and one has lost history for good"),
+            (7_313_338, "only a learner has a slot that the logs of both voters have lost"),
+        ];
+        for (seed, situation) in cases {
+            assert_eq!(run_many(seed..seed + 1, None, |_| true).failed, None, "{situation}");
+        }
+    }
+
     #[test]
     #[ignore = "full tier"]
     fn seeds() {
