@@ -133,7 +133,7 @@ struct Stream {
     gateway: Arc<Gateway>,
     source: Arc<dyn Source>,
     output: Output,
-    /// Whether the last read of a page has failed, and is being retried.
+    /// Whether a read has failed, and no page has been read since.
     is_stalled: AtomicBool,
 }
 
@@ -234,7 +234,14 @@ impl Stream {
                 Some(end) => break end,
                 None => end = service.end_of_log().await.ok(),
             }
-            self.output.report(end.is_some()).await?;
+            // A stream that resumes has recovered only when it can read the events that it missed.
+            if let (Begin::Named(from), Some((_, end))) = (&begin, &end)
+                && from.slot < *end
+            {
+                self.is_stalled.store(true, Ordering::Relaxed);
+            } else {
+                self.output.report(end.is_some()).await?;
+            }
         };
         let from = begin.position().cloned().unwrap_or(Position::at(end));
         if let Err(error) = from.check(&log, Some(end)) {
