@@ -371,6 +371,8 @@ async fn poll_cluster() -> Result<(), Failed> {
     let mut ann = web.tab(json!({ "name": "ann" })).await?;
     let mut sam = web.tab(json!({ "name": "sam", "secret": "one" })).await?;
     ann.when("people", |people| people["count"] == 2).await?;
+    // A tab's requests run in order, so this answer shows that ann has joined the poll service.
+    assert_says(&ann.act(json!({ "vote": [1, 0] })).await?, "who were in the room");
     let ask = json!({ "do": ["1", { "ask": { "question": "Clear?", "seconds": 600 } }] });
     for _ in 0..2 {
         assert_eq!(sam.call(ask.clone(), "done").await?, json!(["1", null]));
