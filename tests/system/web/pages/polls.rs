@@ -135,11 +135,14 @@ pub(super) async fn old_poll() -> Result<(), Failed> {
         for action in [json!({ "close": 1 }), json!({ "hide": slot })] {
             assert!(tab.act(action).await?.is_string(), "only the author may do this");
         }
-        for _ in 0..8 {
-            let ask = json!({ "ask": { "question": "A newer poll", "seconds": 1 } });
+        for poll in 0..8 {
+            let question = format!("Newer poll {number}-{poll}");
+            let ask = json!({ "ask": { "question": question, "seconds": 1 } });
             assert_eq!(tab.act(ask).await?, Value::Null);
         }
     }
+    // A poll that closed after the first one would displace its result.
+    browser.sees("#past", "Newer poll 2-7")?;
     browser.sees_no(".poll + .poll")?;
     browser.click("#me")?;
     browser.join("annie")?;
