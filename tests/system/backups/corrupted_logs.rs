@@ -124,10 +124,24 @@ async fn no_copy() -> Result<(), Failed> {
     let err = output.fails(0, "")?.err;
     let lost = Vec::from_iter(lines.extract_if(.., |line| !saved.contains(line)));
     assert_eq!(saved, lines);
-    assert!(lost.len() <= 2 && lost.last().is_some_and(|it| it.contains(&message(5))), "{lost:?}");
-    let slots = Vec::from_iter(lost.iter().filter_map(|line| line.split(' ').next()));
-    assert!(err.contains(&format!(" {}, which the backup omits", slots.join("-"))), "{err}");
+    // sled copies the message whenever it rewrites the page, and stores the newest commit only in
+    // that copy. Which other messages are lost therefore depends on the timing of the commits.
+    assert!(lost.iter().any(|line| line.contains(&message(5))), "{lost:?}");
+    let is_later = |line: &String| (6..MESSAGES).any(|number| line.contains(&message(number)));
+    assert!(saved.len() >= MESSAGES / 2 && saved.iter().any(is_later), "{lost:?}");
+    assert!(err.contains(&format!(" {}, which the backup omits", slot_ranges(&lost)?)), "{err}");
     Ok(())
+}
+
+/// Describes the slots of these chat lines as `backup` does, such as `4-5, 9`.
+fn slot_ranges(lines: &[String]) -> Result<String, Failed> {
+    let slot = |line: &String| line.split(' ').next().unwrap_or_default().parse();
+    let slots: Vec<u64> = lines.iter().map(slot).collect::<Result<_, _>>()?;
+    let describe = |run: &[u64]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    Ok(Vec::from_iter(slots.chunk_by(|one, next| one + 1 == *next).map(describe)).join(", "))
 }
 
 /// Fails if a log without any intact record makes the rest of its store useless.
