@@ -336,7 +336,7 @@ mod tests {
         }
     }
 
-    /// These situations occur in about one of 20,000 seeds each.
+    /// These situations are too rare for the seeds that the tests run otherwise.
     #[test]
     #[ignore = "full tier"]
     fn seeds_of_rare_situations() {

@@ -133,7 +133,7 @@ struct Stream {
     gateway: Arc<Gateway>,
     source: Arc<dyn Source>,
     output: Output,
-    /// Whether a read has failed, and no page has been read since.
+    /// Whether the stream must read a page before it reports `available`.
     is_stalled: AtomicBool,
 }
 
