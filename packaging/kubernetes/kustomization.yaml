@@ -4,7 +4,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
 images:
-  - {name: indelible, newName: indelible, newTag: 0.13.0}
+  - {name: indelible, newName: indelible, newTag: 0.14.0}
 
 # The overlays. To enable one, remove its `#`. They combine in any order.
 components:

@@ -21,7 +21,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 // In this file, the module comment became an ordinary comment, because `include!` rejects it.
 #[allow(clippy::all, clippy::print_stdout, reason = "kept as it was written")]
 mod kv_client {
-    include!("../../released/0.12.0/api/kv_client.rs");
+    include!("../../released/0.13.0/api/kv_client.rs");
 
     pub(super) fn run() -> Result<(), String> {
         main().map_err(|error| error.to_string())
@@ -29,12 +29,12 @@ mod kv_client {
 }
 
 #[rustfmt::skip]
-#[path = "../../released/0.12.0/api/kv_example.rs"]
+#[path = "../../released/0.13.0/api/kv_example.rs"]
 #[allow(dead_code, clippy::all, reason = "kept as it was written")]
 pub(crate) mod kv_example;
 
 #[rustfmt::skip]
-#[path = "../../released/0.12.0/api/bank.rs"]
+#[path = "../../released/0.13.0/api/bank.rs"]
 #[allow(unused, clippy::all, reason = "kept as it was written")]
 mod bank_example;
 

@@ -1,4 +1,4 @@
-// A program written against the key-value client of 0.12.0. Its argument is the cluster file of a
+// A program written against the key-value client of 0.13.0. Its argument is the cluster file of a
 // new, running cluster with the `all` service.
 
 use std::time::Duration;
