@@ -169,23 +169,9 @@ fn intended_experiment(line: &[u8]) -> Option<&'static (&'static str, &'static s
     (0..=TYPOS_MAX).find_map(|typos| {
         EXPERIMENTS.iter().find(|(name, _)| {
             let name = letters(name.as_bytes());
-            two_words == name || is_within(typos, &one_word, &name)
+            two_words == name || strsim::generic_levenshtein(&one_word, &name) <= typos
         })
     })
-}
-
-/// Returns whether this number of insertions, deletions and replacements can make two words equal.
-fn is_within(edits: usize, one: &[u8], other: &[u8]) -> bool {
-    match (one, other) {
-        ([], rest) | (rest, []) => rest.len() <= edits,
-        ([a, one_rest @ ..], [b, other_rest @ ..]) if a == b => {
-            is_within(edits, one_rest, other_rest)
-        }
-        ([_, one_rest @ ..], [_, other_rest @ ..]) => {
-            let rests = [(one_rest, other_rest), (one_rest, other), (one, other_rest)];
-            edits > 0 && rests.into_iter().any(|(one, other)| is_within(edits - 1, one, other))
-        }
-    }
 }
 
 /// Returns whether an invalid line cannot be one of the assignment's stray lines: it is a `start`
