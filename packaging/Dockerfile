@@ -28,7 +28,9 @@ FROM scratch AS program
 COPY --from=build /indelible /indelible
 
 FROM ${BASE_IMAGE}
-RUN useradd --uid 10001 --user-group --create-home --shell /usr/sbin/nologin indelible \
+# The home directory is the working directory, so every user of `docker run --user` needs access.
+RUN useradd --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin indelible \
+    && install -d -o indelible -g indelible -m 755 /home/indelible \
     && install -d -o indelible -g indelible -m 700 /var/lib/indelible
 # The modes are given, because those of a checkout depend on its umask and its system.
 COPY --chmod=755 packaging/image/indelible-* /usr/local/bin/
