@@ -208,8 +208,14 @@ impl GradeArgs {
 /// Returns the command line of the master, for a shell.
 fn command(args: &GradeArgs) -> Result<String, Failure> {
     let file = args.root().join("COMMAND");
-    if file.symlink_metadata().is_ok() {
-        return text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error));
+    match file.symlink_metadata() {
+        Ok(_) => return text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+        // The file may exist, and no case could run in this directory anyway.
+        Err(error) => {
+            let root = std::path::absolute(args.root()).map_err(|error| Failure::system(&error))?;
+            return Err(Failure::file(&root, &error));
+        }
     }
     if args.root.is_some() {
         let advice = "This file must contain the command line that starts the program under test";

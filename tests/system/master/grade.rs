@@ -1,12 +1,14 @@
-//! Tests of which processes `grade` ends.
+//! Tests of `grade`: its verdicts, its errors, and the processes that it terminates.
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
+use crate::support::need::{self, Need};
 use crate::support::processes::{Process, survivors};
 use crate::support::{PROGRAM, Run, TIMEOUT, command, data, indelible, test, until};
 
@@ -19,7 +21,29 @@ pub(super) fn tests() -> Vec<Trial> {
         Trial::test("master::grade::a_case_can_set_terminal_modes", terminal_modes),
         Trial::test("master::grade::log_level_hides_script_warnings", script_warnings),
         Trial::test("master::grade::only_lenient_accepts_reordered_lines", lenient),
+        need::test(
+            "master::grade::an_inaccessible_directory_is_named",
+            &[Need::Root, Need::Program("setpriv")],
+            inaccessible_directory,
+        ),
     ]
+}
+
+/// Fails if a denied lookup of `COMMAND` counts as a missing file, in the working directory or
+/// under `--root`.
+fn inaccessible_directory() -> Result<(), Failed> {
+    let folder = submission("echo a")?;
+    let closed = folder.path().canonicalize()?.join("closed");
+    fs::DirBuilder::new().mode(0o000).create(&closed)?;
+    for (directory, flags) in [(closed.as_path(), ""), (folder.path(), "--root closed")] {
+        let mut grade = command("setpriv", "--bounding-set=-all --inh-caps=-all");
+        grade.arg(*PROGRAM).arg("grade").arg(folder.path().join("a.test"));
+        let output = grade.args(flags.split_whitespace()).current_dir(directory).run()?;
+        assert_ne!(output.status, 0);
+        assert!(output.err.contains(&*closed.to_string_lossy()), "{}", output.err);
+        assert!(!output.err.contains("no such file") && !output.err.contains("no file named"));
+    }
+    Ok(())
 }
 
 fn submission(command: &str) -> Result<tempfile::TempDir, Failed> {
