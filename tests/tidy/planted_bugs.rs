@@ -1,7 +1,7 @@
 //! The planted bugs of `tests/sabotage/*.toml`, which the simulator or a directed test must find.
 //!
 //! This file reads the bugs and checks that they still apply. `plant` writes them into the sources,
-//! `program` builds and runs these sources, and `runner` is `make sabotage`. `docs/testing.md`
+//! `program` builds and runs these sources, and `runner` is `make sabotage`. `CONTRIBUTING.md`
 //! describes the format.
 
 mod plant;

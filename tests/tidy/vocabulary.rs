@@ -110,11 +110,10 @@ fn complaints_about(file: &Path, text: &Text) -> Vec<String> {
     prose.flat_map(|part| part.split(is_separator)).filter_map(complaint).collect()
 }
 
-/// Returns the identifiers in the first column of the manual's table of released names.
+/// Returns the identifiers in the first column of the table of nonstandard names.
 fn released_names() -> BTreeSet<&'static str> {
-    let manual = include_str!("../../docs/protocol.md");
-    let (_, table) =
-        manual.split_once("### Nonstandard names").expect("the table is in the manual");
+    let guide = include_str!("../../.github/CONTRIBUTING.md");
+    let (_, table) = guide.split_once("## Nonstandard names").expect("the table is in the guide");
     let cells = table.lines().filter_map(|row| row.split('|').nth(1));
     let code = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     code.filter_map(|path| path.rsplit("::").next()).collect()
