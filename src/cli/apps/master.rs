@@ -23,13 +23,15 @@ use crate::tools::signals;
 ///
 /// Each server and client is a separate process, and exits when the master does. Standard output
 /// contains only the lines of printText, and those of printChatLog and printDisk, which have the
-/// form `SLOT SENDER: text`. A busy machine makes a run slower, but does not change its output.
+/// form `SLOT SENDER: text`. A busy machine makes a run slower, but changes its output only in rare
+/// cases after `ignoreFsync` or a time bomb, which docs/master.md lists.
 ///
 /// In a script that uses a command for experiments, any invalid line ends the run with status 64.
 /// The status is 69 if this system does not support the command. In other scripts, invalid lines
-/// are ignored, except for a misspelled command for experiments, a `start` beyond the limits, and
-/// a list with an unknown server. On a terminal, or with `--log info`, each ignored line is
-/// reported on standard error with the reason. A message that is too long is always reported.
+/// are ignored, except for a misspelled command for experiments, a `start` beyond the limits (such
+/// as `start 0 2`), and a list with an unknown server. On a terminal, or with `--log info`, each
+/// ignored line is reported on standard error with the reason. A message that is too long is always
+/// reported.
 ///
 /// If a server exits without the script asking for it, or the cluster rejects a message, the master
 /// reports the cause on standard error and exits with a nonzero status.

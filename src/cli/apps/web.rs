@@ -55,7 +55,7 @@ Examples:
   indelible web -f team.toml --listen 0.0.0.0:7080 --join-code-file code.txt
   indelible web -f team.toml --api 127.0.0.1:7081 --tokens tokens.txt
   indelible web room.toml hall.toml vault.toml
-  indelible web room.toml --listen 10.0.0.1:7080 --others 10.0.0.2:7080,10.0.0.3:7080")]
+  indelible web room.toml --listen 10.0.0.1:7080 --others 10.0.0.2:7080 --join-code-file code.txt")]
 pub(crate) struct WebArgs {
     /// Configuration files of the clusters to serve. Pass either one cluster that runs all
     /// services, or one chat cluster plus at most one poll cluster and one lock cluster

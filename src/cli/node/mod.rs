@@ -173,7 +173,7 @@ pub(super) struct RunArgs {
     #[arg(long, env = "INDELIBLE_WITNESS_LOG_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Storage backend for the write-ahead log. Writes are always fsynced before they are
+    /// Commit mode of the write-ahead log. Writes are always fsynced before they are
     /// acknowledged. This setting can be changed at any restart, and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,

@@ -5,7 +5,7 @@ use crate::storage::wal::CommitMode;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
-    /// Storage backend for the write-ahead log: `tail` (a preallocated file) or `sled` (an embedded
+    /// Commit mode of the write-ahead log: `tail` (a preallocated file) or `sled` (an embedded
     /// database). Both fsync each write before it is acknowledged [default: `sled` for `indelible
     /// master`, `indelible demo kill` and `indelible demo power`, otherwise `tail`]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
