@@ -10,7 +10,6 @@ mod model;
 mod outcomes;
 mod partitions;
 mod process;
-mod random_scripts;
 mod replay;
 mod suspended;
 mod time_bombs;
@@ -29,7 +28,6 @@ pub(crate) fn tests() -> Vec<Trial> {
         outcomes::tests(),
         partitions::tests(),
         process::tests(),
-        random_scripts::tests(),
         replay::tests(),
         suspended::tests(),
         time_bombs::tests(),

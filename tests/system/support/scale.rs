@@ -32,11 +32,6 @@ fn by_level<T>(quick: T, full: T, in_soak: T) -> T {
     if soak() { in_soak } else { count(quick, full) }
 }
 
-/// The number of generated scripts for the master.
-pub(crate) fn scripts() -> u64 {
-    by_level(4, 20, 200)
-}
-
 /// The number of scripts for the master whose output is compared with a model.
 pub(crate) fn modeled_scripts() -> u64 {
     by_level(3, 24, 2_000)

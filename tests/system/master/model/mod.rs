@@ -1,13 +1,16 @@
 //! Compares the master's output with that of a model, for random scripts and suspended servers.
 //!
 //! `cluster` is the model, and `generate` creates the scripts. A test that fails first removes as
-//! many commands from its script as it can.
+//! many commands from its script as it can. `causality` checks the page that `--replay` writes for
+//! such a script.
 
+mod causality;
 mod cluster;
 mod command;
 mod generate;
 mod outcomes;
 
+use std::fs;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -20,7 +23,7 @@ use crate::support::master::Master;
 use crate::support::need::{self, Need};
 use crate::support::processes::Process;
 use crate::support::{TIMEOUT, data, scale};
-use command::Script;
+use command::{Command, Script};
 
 /// The durations of a suspension, in milliseconds. The longest outlasts an election timeout.
 const SUSPENSIONS: [u64; 7] = [5, 20, 20, 50, 50, 150, 450];
@@ -39,7 +42,25 @@ pub(super) fn tests() -> Vec<Trial> {
         let needs: &[Need] = if tracks_disks { &[Need::SeccompListener] } else { &[] };
         need::test(&name, needs, move || check(generate::script(seed, tracks_disks), seed))
     };
-    (0..scale::modeled_scripts()).map(test).chain(outcomes::tests()).collect()
+    let replays = (0..scale::count(4, 8)).map(|number| {
+        let seed = scale::seed().wrapping_add(number);
+        Trial::test(format!("master::model::replayed_{number:04}"), move || replay(seed))
+    });
+    (0..scale::modeled_scripts()).map(test).chain(replays).chain(outcomes::tests()).collect()
+}
+
+/// Fails if the page estimates arrivals, or lets a node act in the step in which the cause is sent.
+fn replay(seed: u64) -> Result<(), Failed> {
+    let mut script = generate::script(seed, false);
+    // The check requires a decision, which a random script may lack.
+    let opening = [Command::Send { client: 0, text: "first".to_owned() }, Command::AllClear];
+    script.commands.splice(..0, opening);
+    let folder = data()?;
+    let page = folder.path().join("run.html");
+    let master = Master::start_with(folder.path(), &["--replay", &page.to_string_lossy()])?;
+    master.finish(script.to_string().as_bytes(), 5 * TIMEOUT)?.cleanly()?;
+    causality::check(&fs::read_to_string(page)?)
+        .map_err(|why| format!("{why}\nThe script:\n{script}").into())
 }
 
 fn check(mut script: Script, seed: u64) -> Result<(), Failed> {
