@@ -4,8 +4,8 @@
 CARGO ?= cargo
 DIR ?= tests/cases tests/guarantees tests/experiments
 COUNTS ?= quick
-ifeq ($(filter quick full,$(COUNTS)),)
-$(error COUNTS is "$(COUNTS)"; expected quick or full)
+ifeq ($(filter quick core full,$(COUNTS)),)
+$(error COUNTS is "$(COUNTS)"; expected quick, core or full)
 endif
 BENCH := $(CARGO) bench --locked --features bench
 
@@ -46,10 +46,12 @@ demo:
 
 TEST = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) $(TIER_ENV) $(CARGO) test --locked
 OTHER_TESTS = --test '*' --examples
-# The unit tests of the full tier are marked as ignored, so that `cargo test` omits them. These
-# three ignored tests need gigabytes of memory, and are in neither tier.
-ALL_UNIT_TESTS = --include-ignored --skip a_larger_world_that_a_member_leaves \
+INTEGRATION_TESTS = $(OTHER_TESTS)
+# The slow unit tests are marked as ignored, so that `cargo test` omits them. These three need
+# gigabytes of memory, and are in no tier.
+SKIP_LARGE_TESTS = --skip a_larger_world_that_a_member_leaves \
 	--skip the_full_world_keeps_every_law --skip a_duel_of_three_campaigns_keeps_every_law
+ALL_UNIT_TESTS = --include-ignored $(SKIP_LARGE_TESTS)
 # Overrides the quick tier's count in .cargo/config.toml.
 ALL_PROPERTY_CASES = PROPTEST_CASES=256
 
@@ -72,7 +74,15 @@ UNIT_TESTS = RUST_TEST_THREADS=$(RUST_TEST_THREADS) $(TEST) --lib
 BUILD_TESTS = $(UNIT_TESTS) $(OTHER_TESTS) --no-run
 endif
 
-## Runs the quick tier, like `cargo test`. COUNTS=full runs all tests, with the release binary.
+# The core tier complements the quick tier, and reuses its build.
+ifeq ($(COUNTS),core)
+TIER_BUILD = build
+TIER_ENV = $(RELEASE_PROGRAM)
+UNIT_TEST_FILTER = -- --ignored $(SKIP_LARGE_TESTS)
+INTEGRATION_TESTS = --test system
+endif
+
+## Runs the quick tier, like `cargo test`. COUNTS=core runs the rest of CI, and COUNTS=full all tests.
 test: $(TIER_BUILD)
 	@tests/run target/test-logs $(COUNTS) $(MAKE) --no-print-directory --assume-old=build
 
@@ -82,7 +92,7 @@ unit-tests:
 
 ## Runs the tests in tests/ and examples/ (part of `make test`).
 integration-tests: $(TIER_BUILD)
-	$(TEST) $(OTHER_TESTS) --no-fail-fast
+	$(TEST) $(INTEGRATION_TESTS) --no-fail-fast
 
 ## Runs the examples in the documentation (part of `make test`).
 doc-tests:
@@ -95,7 +105,7 @@ test-again: $(if $(filter system,$(ARGS)),$(TIER_BUILD))
 SUBJECT_FOLDER = $(firstword $(subst ::, ,$(SUBJECT)))
 IN_SRC = $(wildcard src/$(SUBJECT_FOLDER) src/$(SUBJECT_FOLDER).rs)
 IN_SYSTEM = $(wildcard tests/system/$(SUBJECT_FOLDER))
-## Tests one module or test directory in both tiers, with reduced counts: SUBJECT=node.
+## Tests one module or test directory in all tiers, with reduced counts: SUBJECT=node.
 # A subject is a module of src, a folder of tests/system, or a path such as node::transfer.
 test-subject: $(TIER_BUILD)
 	$(if $(and $(SUBJECT),$(IN_SRC)$(IN_SYSTEM)),,$(error SUBJECT is "$(SUBJECT)"; expected a \
@@ -108,7 +118,7 @@ test-subject: $(TIER_BUILD)
 test-build: | $(filter released,$(MAKECMDGOALS))
 	$(BUILD_TESTS)
 
-## Runs the simulator with many seeds (part of `make test COUNTS=full`).
+## Runs the simulator with many seeds (part of the core and full tiers).
 # They keep the normal priority: beside other work, a lower one would leave them no processor time.
 # `make soak` runs a million seeds, which begin with these.
 seeds: build

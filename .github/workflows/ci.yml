@@ -2,6 +2,9 @@ name: ci
 on:
   push:
   pull_request:
+  # The daily run uses the full tier.
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
@@ -34,7 +37,7 @@ jobs:
           init-shell: none
       # The tests make loop devices and network namespaces. The PATH of sudo lacks cargo, npm and
       # micromamba.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ github.event_name == 'schedule' && 'full' || 'core' }}
       # The cache is pruned and saved without root.
       - if: always()
         run: sudo chown -R "$(id -u):$(id -g)" . ~/.cargo

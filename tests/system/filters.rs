@@ -1,4 +1,4 @@
-//! Checks the test names and filters in [`LONG`], the Makefile and the manual.
+//! Checks the test names and filters in [`LONG`], [`FULL_ONLY`], the Makefile and the manual.
 //!
 //! A test runner accepts a filter that matches nothing, so a renamed test would go unnoticed. The
 //! check is in this binary because many system tests get their names at run time.
@@ -10,6 +10,7 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::LONG;
 use crate::support::entries;
+use crate::support::tier::FULL_ONLY;
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![Trial::test("filters::every_listed_name_matches_a_test", listed_names)]
@@ -20,9 +21,9 @@ fn listed_names() -> Result<(), Failed> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut names: Vec<String> = crate::tests().iter().map(|it| it.name().to_owned()).collect();
     let mut stale = Vec::new();
-    for &prefix in LONG {
+    for &prefix in LONG.iter().chain(FULL_ONLY) {
         if !names.iter().any(|name| name.starts_with(prefix)) {
-            stale.push(format!("tests/system/main.rs: {prefix}"));
+            stale.push(format!("LONG or FULL_ONLY: {prefix}"));
         }
     }
     names.extend(test_functions(&root.join("src"), "")?);

@@ -39,6 +39,7 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Trial};
 
+use crate::support::tier::Tier;
 use crate::support::{durations, health, isolation, need, processes, scale, tier};
 
 /// The main function of this binary as a child process.
@@ -91,10 +92,9 @@ fn main() -> ExitCode {
     let threads = if arguments.bench { 1 } else { scale::count((2 * processors).min(12), 4) };
     arguments.test_threads = arguments.test_threads.or(Some(threads));
     scale::announce();
-    let mut tests: Vec<Trial> = tests().iter().map(isolation::isolate).collect();
-    if tier::is_quick_run(&arguments) {
-        tests = tests.into_iter().map(tier::ignore_unless_quick).collect();
-    }
+    let tier = Tier::of_run(&arguments);
+    let mut tests: Vec<Trial> =
+        tests().iter().map(|test| tier.select(isolation::isolate(test))).collect();
     if !arguments.list {
         tests.sort_by_key(start_order);
     }
@@ -105,7 +105,7 @@ fn main() -> ExitCode {
     if !arguments.bench {
         durations::print_slowest_first();
     }
-    if tier::is_quick_run(&arguments) {
+    if tier == Tier::Quick {
         eprintln!("This was the quick tier. To run all tests: make test COUNTS=full");
     } else {
         eprint!("{}", need::skipped());

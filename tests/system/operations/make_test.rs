@@ -15,6 +15,7 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         need::test("operations::make_test::passing_run_prints_its_totals", make, good),
         need::test("operations::make_test::the_quick_tier_needs_no_release_build", make, quick),
+        need::test("operations::make_test::the_core_tier_complements_the_quick_tier", make, core),
         need::test("operations::make_test::each_failure_prints_a_rerun_command", make, failures),
         need::test("operations::make_test::a_failure_without_a_summary_counts", make, no_summary),
     ]
@@ -103,6 +104,19 @@ fn quick() -> Result<(), Failed> {
                This was the quick tier. To run all tests: make test COUNTS=full\n";
     assert!(out.ends_with(end), "{out}");
     make_tier(&Parts { integration: "exit 101", ..parts }, "")?.fails(FAILED, "").map(drop)
+}
+
+/// Fails if the core tier repeats the quick tier's unit or documentation tests, compiles the unit
+/// tests again with optimization, or omits the seeds.
+fn core() -> Result<(), Failed> {
+    let unit = "case \"$*\" in *opt-level*) exit 1;; *' --ignored '*) ;; *) exit 1;; esac
+        echo 'test result: ok. 8 passed; 0 failed; 0 ignored; 0 measured; 9 filtered out'";
+    let out = make_tier(&Parts { unit, doc: "exit 1", ..GOOD }, "COUNTS=core")?.success()?;
+    assert!(
+        out.contains("1000 runs") && out.contains("\n8 passed, 0 failed, 9 skipped\n"),
+        "{out}"
+    );
+    Ok(())
 }
 
 /// Fails if a failure stops the later parts, or if the summaries within nextest's messages count.

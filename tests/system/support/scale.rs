@@ -1,7 +1,7 @@
 //! The amount of work and the seed of the tests. There are three levels:
 //!
 //! - quick, the default: few repetitions, and a load that an unoptimized binary can handle;
-//! - full, with `INDELIBLE_COUNTS=full`: the counts of the continuous integration;
+//! - full, with `INDELIBLE_COUNTS=core` or `full`: the counts of the continuous integration;
 //! - soak, with `INDELIBLE_SOAK=1`: at least the full counts, and a new seed.
 //!
 //! `INDELIBLE_SEED=n` repeats a run. The seed is always printed.
@@ -121,8 +121,8 @@ pub(crate) fn growth_bytes() -> u64 {
 pub(crate) fn is_full() -> bool {
     let is_asked = match std::env::var("INDELIBLE_COUNTS").unwrap_or_default().as_str() {
         "" | "quick" => false,
-        "full" => true,
-        other => panic!("INDELIBLE_COUNTS is `quick` or `full`, not `{other}`"),
+        "core" | "full" => true,
+        other => panic!("INDELIBLE_COUNTS is `quick`, `core` or `full`, not `{other}`"),
     };
     is_asked || soak() || is_benchmark()
 }

@@ -1,9 +1,12 @@
-//! The system tests of the quick tier, which `make test` and `cargo test` run.
+//! The tiers of the system tests. A test that is selected by name runs in any tier.
 //!
-//! All other system tests run in the full tier, or when they are selected by name. A test belongs
-//! in the quick tier only if its result does not depend on the machine's speed, and if it needs
-//! nothing but the tools that build the project. The tests of power failures also need a feature of
-//! the kernel, and are skipped in a sandbox that lacks it.
+//! The quick tier, which `make test` and `cargo test` run, is a short list. A test belongs there
+//! only if its result does not depend on the machine's speed, and if it needs nothing but the tools
+//! that build the project. The tests of power failures also need a feature of the kernel, and are
+//! skipped in a sandbox that lacks it.
+//!
+//! The core tier, which CI runs for every change, omits the benchmarks and the slowest tests of
+//! extras. The full tier has all tests.
 
 use libtest_mimic::{Arguments, Failed, Trial};
 
@@ -47,15 +50,49 @@ const QUICK: &[&str] = &[
     "support::tier::quick_tests_exist_and_need_only_build_tools",
 ];
 
-/// Returns whether this run is limited to the quick tier.
-pub(crate) fn is_quick_run(arguments: &Arguments) -> bool {
-    arguments.filter.is_none() && !scale::is_full()
+/// Name prefixes of the tests that only the full tier runs.
+pub(crate) const FULL_ONLY: &[&str] = &[
+    // Firefox and WebKit. The other tests of the pages use Chromium.
+    "web::engines::",
+    // The deployment platforms.
+    "network::hosts::compose::",
+    "network::hosts::kubernetes::",
+    // `consensus::views` runs the same steps on one host.
+    "network::hosts::step_",
+];
+
+/// A set of tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tier {
+    Quick,
+    Core,
+    Full,
 }
 
-/// Marks a test as ignored unless it is in the quick tier.
-pub(crate) fn ignore_unless_quick(test: Trial) -> Trial {
-    let is_quick = QUICK.contains(&test.name());
-    test.with_ignored_flag(!is_quick)
+impl Tier {
+    /// Returns the tier that this run is limited to.
+    pub(crate) fn of_run(arguments: &Arguments) -> Tier {
+        if arguments.filter.is_some() {
+            Tier::Full
+        } else if !scale::is_full() {
+            Tier::Quick
+        } else if std::env::var_os("INDELIBLE_COUNTS").is_some_and(|counts| counts == "core") {
+            Tier::Core
+        } else {
+            Tier::Full
+        }
+    }
+
+    /// Marks a test as ignored unless it is in this tier.
+    pub(crate) fn select(self, test: Trial) -> Trial {
+        let is_full_only = FULL_ONLY.iter().any(|prefix| test.name().starts_with(prefix));
+        let is_included = match self {
+            Tier::Quick => QUICK.contains(&test.name()),
+            Tier::Core => !is_full_only && !test.is_bench(),
+            Tier::Full => true,
+        };
+        test.with_ignored_flag(!is_included)
+    }
 }
 
 /// Returns the tests of this module.
@@ -79,15 +116,25 @@ fn quick_tests() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if an unlisted test runs in the quick tier, or is ignored in any other run.
+/// Fails if an unlisted test runs in the quick tier, if the core tier omits a test of a central
+/// subject, or if a test is ignored in any other run.
 fn selection() -> Result<(), Failed> {
-    let count = |arguments: &str, counts: &str| -> Result<usize, Failed> {
+    let list = |arguments: &str, counts: &str| -> Result<String, Failed> {
         let mut list = command(std::env::current_exe()?, &format!("--list {arguments}"));
-        Ok(list.env("INDELIBLE_COUNTS", counts).run()?.success()?.lines().count())
+        list.env("INDELIBLE_COUNTS", counts).run()?.success()
     };
+    let count = |arguments, counts| list(arguments, counts).map(|names| names.lines().count());
     // The number of tests depends on the counts, because each random script is a test.
     assert_eq!(count("", "quick")? - count("--ignored", "quick")?, QUICK.len());
     assert_eq!(count("--ignored storage::", "quick")?, 0);
     assert_eq!(count("--ignored", "full")?, 0);
+
+    let omitted = list("--ignored", "core")?;
+    assert!(omitted.contains("web::engines::"), "{omitted}");
+    let central =
+        ["backups", "consensus", "master", "membership", "releases", "snapshots", "storage"];
+    for test in omitted.lines().filter(|line| !line.ends_with(": bench")) {
+        assert!(!central.iter().any(|subject| test.starts_with(subject)), "{test}");
+    }
     Ok(())
 }
