@@ -166,7 +166,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // The flush ends the batch, so that all its requests share one proposal.
         let actions = actions.into_iter().chain([Input::Flush.into()]);
         let steps = actions.filter_map(|action| match action {
-            Action::Step(input) => Some(self.replica.step(input)),
+            Action::Step(input) => {
+                if matches!(input, Input::Propose { .. }) {
+                    self.propose_floor();
+                }
+                Some(self.replica.step(input))
+            }
             Action::Send(to, message) => Some(self.replica.send_opaque(to, message.encode())),
             Action::ProposeAndEnd(request) => Some(self.replica.propose_and_end(request)),
             Action::Relearn(first, commands) => Some(self.replica.relearn(first, commands)),

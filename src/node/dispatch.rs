@@ -240,7 +240,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                         !is_late || self.transfers.is_installing() || self.executor.is_stalled(),
                         "a read sees all up to its index"
                     );
-                    let rejection = is_late.then_some(Rejection::Busy);
+                    // The service could not answer every query of its clients yet.
+                    let is_early =
+                        self.versions.is_floor_due(self.replica.config(), &self.executor);
+                    let rejection = (is_late || is_early).then_some(Rejection::Busy);
                     actions.extend(self.finish_read(read, rejection, outputs));
                 }
                 Notice::ReadRejected(read, why) => {
@@ -315,6 +318,19 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             actions.push(Input::Flush.into());
         }
         Ok(actions)
+    }
+
+    /// Proposes the activation of the floor, if that is due. A leader can become ready and accept a
+    /// request in one batch, before it has had a chance to propose its own commands.
+    pub(super) fn propose_floor(&mut self) {
+        let Node { replica, executor, peers, versions, .. } = self;
+        if versions.is_floor_due(replica.config(), executor)
+            && let Ok(mut proposer) = replica.proposer()
+            && let Some(activation) =
+                versions.due_activation(proposer.ballot(), proposer.replica(), executor, peers)
+        {
+            proposer.propose(activation);
+        }
     }
 
     /// Proposes the commands that a leader issues by itself. Returns whether any was due.

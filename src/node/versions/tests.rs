@@ -1,10 +1,12 @@
 //! Tests of activations, on three nodes that exchange messages in memory.
 
 use super::*;
-use crate::node::testing::{TestCluster, request};
+use crate::node::testing::{STEP_MS, TestCluster, request};
+use crate::node::{Event, NodeInput, Output};
 use crate::paxos::{Incarnation, Timing};
 use crate::rsm::versions::testing::Counter;
 use crate::rsm::{Archive, Context};
+use crate::wire::client::Outcome;
 
 const ELECTION_MS: u64 = 100;
 
@@ -91,16 +93,34 @@ fn an_older_program_stops_at_the_activation() {
     assert_eq!(cluster.versions(), [2; 3]);
 }
 
-/// A service with this name, whose release knows version 2.
-struct Named(&'static str);
+/// A service with this name. Every command needs version 2, and a query returns the version.
+struct Named {
+    service: &'static str,
+    newest: u32,
+    active: u8,
+}
+
+impl Named {
+    fn knowing(service: &'static str, newest: u32) -> Named {
+        Named { service, newest, active: 1 }
+    }
+}
 
 impl StateMachine for Named {
     fn service(&self) -> &'static str {
-        self.0
+        self.service
     }
 
     fn newest_version(&self) -> u32 {
+        self.newest
+    }
+
+    fn required_version(&self, _: &[u8]) -> u32 {
         2
+    }
+
+    fn activate(&mut self, _: u32) {
+        self.active += 1;
     }
 
     fn apply(&mut self, _: &mut Context<'_>, _: &[u8]) -> Vec<u8> {
@@ -108,7 +128,7 @@ impl StateMachine for Named {
     }
 
     fn query(&self, _: &[u8], _: &Archive) -> Vec<u8> {
-        Vec::new()
+        vec![self.active]
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -127,8 +147,80 @@ fn only_a_witness_of_a_built_in_service_reports_its_version() {
     witness.witnesses.insert(NodeId(2));
     let any = u32::MAX;
     for (service, newest) in [("all", 2), ("lock", 2), ("poll", 2), ("chat", any), ("bank", any)] {
-        let executor = Executor::new(Named(service));
+        let executor = Executor::new(Named::knowing(service, 2));
         assert_eq!(own(&witness, &executor).newest, newest, "{service}");
         assert_eq!(own(&replica, &executor).newest, 2, "{service}");
     }
+}
+
+/// Starts two of three nodes, which know version 9 of a service. Node 2 has last reported `third`.
+fn without_node_2(service: &'static str, third: Option<u32>) -> TestCluster<Named> {
+    let mut cluster = TestCluster::new(ELECTION_MS);
+    for id in [0, 1] {
+        cluster.start(id, Named::knowing(service, 9), None);
+        cluster.node(id).on_version(NodeId(1 - id), 9);
+        if let Some(third) = third {
+            cluster.node(id).on_version(NodeId(2), third);
+        }
+    }
+    cluster
+}
+
+/// Fails if a member that is down holds back the floor, if it counts with more than the floor or
+/// its last report, or if a custom service has a floor.
+#[test]
+fn a_member_that_is_down_counts_with_the_floor() {
+    for (service, third, active) in [
+        ("all", None, 4),
+        ("lock", None, 2),
+        ("poll", None, 2),
+        ("bank", None, 1),
+        ("all", Some(3), 3),
+    ] {
+        let mut cluster = without_node_2(service, third);
+        cluster.run(SETTLE_MS);
+        assert_eq!(cluster.node(0).executor().version(), active, "{service}, {third:?}");
+    }
+}
+
+/// A request and a query come with every message, and so also with the one that elects the leader.
+/// Fails if either of them gets ahead of the activation.
+#[test]
+fn the_floor_is_active_before_the_first_request() {
+    let mut cluster = without_node_2("lock", None);
+    let mut outputs = Vec::new();
+    for id in 0..SETTLE_MS / STEP_MS {
+        for node in [0, 1] {
+            outputs.extend(cluster.handle(node, NodeInput::tick(STEP_MS)));
+        }
+        for envelope in std::mem::take(&mut cluster.messages) {
+            let Some(node) = cluster.nodes.get_mut(&envelope.to.0) else { continue };
+            let query = Event::Query { id, body: Default::default() };
+            let batch = [Event::Message(envelope), query, Event::Request(request(1, 1, ""))];
+            outputs.extend(node.handle(batch, &mut cluster.messages).expect("no error"));
+        }
+    }
+    let (mut replies, mut answers) = (Vec::new(), Vec::new());
+    for output in outputs {
+        match output {
+            Output::Reply { outcome: Outcome::Applied(reply), .. } => replies.push(reply),
+            Output::Answer { result: Ok(answer), .. } => answers.push(answer),
+            _ => (),
+        }
+    }
+    replies.dedup();
+    answers.dedup();
+    assert_eq!(replies, [""]);
+    assert_eq!(answers, ["\x02"]);
+}
+
+/// Fails if a leader rejects reads for an activation that an old member prevents.
+#[test]
+fn an_old_member_blocks_no_reads() {
+    let mut cluster = without_node_2("lock", Some(1));
+    cluster.run(SETTLE_MS);
+    let node = cluster.node(0);
+    assert!(!node.versions.is_floor_due(node.replica.config(), &node.executor));
+    let refusal = cluster.call(request(1, 1, ""), SETTLE_MS);
+    assert!(refusal.ends_with(b"upgrade node 2, then send the command again"), "{refusal:?}");
 }

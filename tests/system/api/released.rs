@@ -92,6 +92,7 @@ pub(super) fn with_stores(version: &str) -> Result<TestCluster, Failed> {
 
 async fn stores(version: &str) -> Result<(), Failed> {
     let mut cluster = with_stores(version)?;
+    start_majority(&mut cluster).await?;
     // Releases have a cluster id from 0.5.0 on.
     if let Some(id) = recorded(&cluster)?["id"][0].as_str() {
         cluster.up().await?;
@@ -101,13 +102,21 @@ async fn stores(version: &str) -> Result<(), Failed> {
 }
 
 async fn backup(version: &str) -> Result<(), Failed> {
-    let cluster = without_stores(version, "restored")?;
+    let mut cluster = without_stores(version, "restored")?;
     for node in NODES {
         let restore =
             format!("restore team.backup --id={} --ballast=0 --first-slot=1000000", node.0);
         cluster.on_store(node, &restore).run()?.success()?;
     }
+    start_majority(&mut cluster).await?;
     goes_on(cluster).await
+}
+
+/// Starts two members. Fails if the third one keeps them at the service version of the release.
+async fn start_majority(cluster: &mut TestCluster) -> Result<(), Failed> {
+    cluster.restart(&NODES[..2]).await?;
+    let line = "service version 4 is active";
+    until(line, async || Ok(cluster.command("status").run_async().await?.out.contains(line))).await
 }
 
 /// Returns a cluster of this name, with the released files in its folder.
