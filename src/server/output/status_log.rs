@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::client::View;
-use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure};
-use crate::rsm::versions::FIRST_VERSION;
+use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Slot, Tenure};
 use crate::server::erased::ServerNode;
 use catch_up::CatchUpLog;
 use step_down::Evidence;
@@ -40,10 +39,8 @@ pub(crate) struct StatusLog {
     catch_up: CatchUpLog,
     /// The number of handovers because of a slow disk.
     handovers: u64,
-    /// The active version of the service.
-    version: u32,
-    /// Whether the cluster has switched its hash function; `None` before the first call.
-    has_switched_hash: Option<bool>,
+    /// The active version of the service; `None` until the node has applied a slot.
+    version: Option<u32>,
     /// The peers whose disputes are logged, with the time of that.
     disputes: BTreeMap<NodeId, Instant>,
 }
@@ -70,25 +67,23 @@ impl StatusLog {
         if self.is_transfer_failing && !was_failing {
             tracing::warn!(target: LOG_TARGET, "this node {TRANSFER_FAILS}");
         }
-        self.log_hash_switch(node.executor().archive().hash_switch().has_happened());
+        self.log_upgrade(node);
+    }
+
+    /// Logs the activation of a version that ends the support for a binary.
+    fn log_upgrade(&mut self, node: &ServerNode) {
+        // A version that comes with a node's first slots is the one that the node began with.
+        if node.applied() == Slot(0) {
+            return;
+        }
         let version = node.executor().version();
-        if std::mem::replace(&mut self.version, version) < version && version > FIRST_VERSION {
+        let is_new = self.version.replace(version).is_some_and(|last| last < version);
+        if is_new && version > node.version_floor() {
             tracing::info!(
                 target: LOG_TARGET,
                 version,
                 "service version {version} is now active; older binaries can no longer run as \
                  members"
-            );
-        }
-    }
-
-    /// Logs the switch of the hash function, unless the node has recovered it from its own store.
-    fn log_hash_switch(&mut self, has_switched: bool) {
-        if self.has_switched_hash.replace(has_switched) == Some(false) && has_switched {
-            tracing::info!(
-                target: LOG_TARGET,
-                "the cluster switched to the XXH3 hash function; releases before 0.11.0 can no \
-                 longer run as members or take backups"
             );
         }
     }

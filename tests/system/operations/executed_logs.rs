@@ -35,7 +35,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("operations::executed_logs::killed_nodes_continue_their_files", killed),
         test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),
         test("operations::executed_logs::only_the_owner_can_read_a_new_file", private),
-        test("operations::executed_logs::the_hash_switch_is_logged_once", hash_switch),
+        test("operations::executed_logs::a_new_cluster_logs_no_upgrade", no_upgrade),
         test("operations::executed_logs::holes_of_a_power_cut_keep_no_node_down", holes),
         test("operations::executed_logs::no_file_has_a_gap_after_a_cut", gap),
         test(
@@ -344,18 +344,19 @@ async fn private() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a node does not log the switch of the hash function, or logs it again after a restart.
-async fn hash_switch() -> Result<(), Failed> {
-    const LINE: &str = "switched to the XXH3 hash function";
-    let (mut cluster, node) = (TestCluster::running(1, &[]).await?, NodeId(0));
-    cluster.send("first\n")?;
-    cluster.wait_for_log(node, LINE).await?;
-    // The next commit records that decision, which a restarted node would otherwise make again.
-    cluster.send("decided\n")?;
-    cluster.shut_down(node).await?;
-    cluster.restart(&[node]).await?;
-    cluster.send("second\n")?;
-    cluster.shut_down(node).await?;
-    assert_eq!(cluster.log(node).matches(LINE).count(), 1, "{}", cluster.log(node));
+/// The stores come from `format --majority`, and one member never runs. Fails if the first request
+/// precedes the activation of keys, or if the start or a restart logs a notice about older binaries.
+async fn no_upgrade() -> Result<(), Failed> {
+    let (mut cluster, nodes) = (TestCluster::formatted(3)?, [NodeId(0), NodeId(1)]);
+    for _ in ["start", "restart"] {
+        cluster.restart(&nodes).await?;
+        cluster.command("kv put key value --connect-timeout=60s").run_async().await?.success()?;
+        for node in nodes {
+            cluster.shut_down(node).await?;
+        }
+    }
+    for log in nodes.map(|node| cluster.log(node)) {
+        assert!(!log.contains("can no longer run"), "{log}");
+    }
     Ok(())
 }
