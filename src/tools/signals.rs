@@ -34,10 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const HUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether SIGHUP was ignored at startup. A handler replaces that setting.
-static IS_NOHUP: LazyLock<bool> = LazyLock::new(|| {
-    let status = fs::read("/proc/self/status").unwrap_or_default();
-    ignores(&String::from_utf8_lossy(&status), Signal::HUP.as_raw())
-});
+static IS_NOHUP: LazyLock<bool> = LazyLock::new(|| Masks::read("self").ignores(Signal::HUP));
 
 /// The number of the latest signal for [`stop_signal`], or 0.
 static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
@@ -215,11 +212,43 @@ impl Terminal {
     }
 }
 
-/// Whether the text of `/proc/PID/status` lists this signal as ignored.
-fn ignores(status: &str, signal: i32) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.unwrap_or(0) >> (signal - 1) & 1 == 1
+/// What a process does with signals. Bit 0 is signal 1.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Masks {
+    ignored: u64,
+    handled: u64,
+}
+
+impl Masks {
+    /// Reads the masks of a process id, or of `self`. They are empty if the process is gone.
+    pub(crate) fn read(process: impl std::fmt::Display) -> Masks {
+        let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
+        Masks::parse(&String::from_utf8_lossy(&status))
+    }
+
+    fn parse(status: &str) -> Masks {
+        let mask = |name: &str| {
+            let digits = status.lines().find_map(|line| line.strip_prefix(name));
+            digits.and_then(|it| u64::from_str_radix(it.trim(), 16).ok()).unwrap_or(0)
+        };
+        // A signal that a process takes with `sigwait` shows only as blocked or pending.
+        let handled = mask("SigCgt:") | mask("SigBlk:") | mask("ShdPnd:");
+        Masks { ignored: mask("SigIgn:"), handled }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn example(ignored: &[Signal], handled: &[Signal]) -> Masks {
+        let mask = |signals: &[Signal]| signals.iter().map(|it| 1_u64 << (it.as_raw() - 1)).sum();
+        Masks { ignored: mask(ignored), handled: mask(handled) }
+    }
+
+    pub(crate) fn ignores(self, signal: Signal) -> bool {
+        self.ignored >> (signal.as_raw() - 1) & 1 == 1
+    }
+
+    pub(crate) fn handles(self, signal: Signal) -> bool {
+        self.handled >> (signal.as_raw() - 1) & 1 == 1
+    }
 }
 
 #[cfg(test)]
@@ -244,8 +273,9 @@ mod tests {
     #[test]
     fn an_ignored_signal_is_found_in_the_mask() {
         let status = "Name:\tindelible\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n";
-        let ignored: Vec<i32> = (1..32).filter(|signal| ignores(status, *signal)).collect();
-        assert_eq!(ignored, [1, 13]);
-        assert!(!ignores("", 1));
+        let masks = Masks::parse(status);
+        let ignored = [Signal::HUP, Signal::INT, Signal::PIPE].map(|it| masks.ignores(it));
+        assert_eq!(ignored, [true, false, true]);
+        assert!(!Masks::parse("").ignores(Signal::HUP));
     }
 }

@@ -14,7 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::front::KEEPER;
 use super::output::Output;
-use super::signals::Masks;
+use crate::tools::signals::Masks;
 
 /// Names a process even if its id is reused. Older processes sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use super::Ending::{Await, Terminate};
 use super::*;
-use crate::cli::lock::signals::Masks;
+use crate::tools::signals::Masks;
 
 const KEEPER: i32 = 11;
 const COMMAND: i32 = 12;
