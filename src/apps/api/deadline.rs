@@ -21,7 +21,6 @@ use super::service::{CALL_TIMEOUT, ServiceClient, lock};
 use crate::paxos::Slot;
 use crate::server::now_ms;
 use crate::services::all::deadline::{self, TimedReply};
-use crate::services::all::{Refusal, Reply};
 
 /// The time from the arrival of a call to its deadline.
 const LIFETIME_MS: u64 = 60_000;
@@ -102,22 +101,12 @@ pub(super) async fn submit(
         let sent_ms = now_ms();
         let deadline_ms = lock(estimate).deadline(arrival, sent_ms).ok_or_else(late)?;
         let (slot, reply) = service.submit(deadline::wrap(deadline_ms, &command)).await?;
-        if let Some(TimedReply { time_ms, reply }) = TimedReply::decode(&reply) {
-            lock(estimate).on_reply(time_ms, sent_ms, now_ms());
-            match reply {
-                Some(reply) => return Ok((slot, reply)),
-                None => continue,
-            }
+        // The reply to a command that came before its version has no time.
+        let Some(timed) = TimedReply::decode(&reply) else { return Ok((slot, reply)) };
+        lock(estimate).on_reply(timed.time_ms, sent_ms, now_ms());
+        if let Some(reply) = timed.reply {
+            return Ok((slot, reply));
         }
-        return match Reply::decode(slot, &reply) {
-            // Version 1 of the service knows no deadlines, so only the gateway can check this one.
-            // A command that lacks its own version is refused again.
-            Some(Reply::Inactive(_) | Reply::Refused(Refusal::Unreadable)) => {
-                lock(estimate).deadline(arrival, now_ms()).ok_or_else(late)?;
-                service.submit(command).await
-            }
-            _ => Ok((slot, reply)),
-        };
     }
     Err(late())
 }

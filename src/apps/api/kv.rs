@@ -21,8 +21,7 @@ use super::topics::latest::{LatestPage, PageRequest, ReadCursor};
 use super::topics::write::{self, Conditions, SLOT_HEADER};
 use super::unused::{NoBody, NoConditions};
 use super::{Gateway, content_range};
-use crate::paxos::Slot;
-use crate::services::all::topics::{Action, Answer, Data, Query, Scope, Selection, Write};
+use crate::services::all::topics::{Action, Answer, Query, Scope, Selection};
 use crate::services::kv::{self, KeyValue, ValueType};
 
 /// The path of a key.
@@ -114,23 +113,8 @@ pub(super) async fn put(
     caller.may(Access::Write, Area::Topic(&key))?;
     let service = gateway.topics()?;
     let command = conditions.write(&gateway, &caller, idempotency_key, key, action)?;
-    let slot = send_put(service, command).await?;
+    let slot = write::send(service, command).await?;
     Ok(write::no_content(service, slot).await)
-}
-
-/// Sends a put, and recognizes a retry even if its first copy was sent as text.
-async fn send_put(service: &ServiceClient, put: Write) -> Result<Slot, Error> {
-    match (write::send(service, put.clone()).await, &put.action) {
-        // The nodes compare `is_json` too. It is false in a copy that was sent before version 4 was
-        // active.
-        (Err(error), Action::PutSameType(Data { is_json: true, bytes }))
-            if error.error == Code::KeyReused =>
-        {
-            let action = Action::PutSameType(Data { is_json: false, bytes: bytes.clone() });
-            write::send(service, Write { action, ..put }).await
-        }
-        (result, _) => result,
-    }
 }
 
 /// Read a value

@@ -221,7 +221,9 @@ impl From<Error> for Failure {
             | Error::InvalidJson(_)
             | Error::EventTopic(_) => Status::Usage,
             Error::TooManyKeys | Error::TotalSizeExceeded => Status::Disk,
-            Error::NoService(_) | Error::Unsupported | Error::Unreadable => Status::Config,
+            Error::NoService(_) | Error::Unsupported | Error::Inactive(_) | Error::Unreadable => {
+                Status::Config
+            }
             Error::Unfinished(_) => Status::Unavailable,
             Error::Rejected(rejection) => unanswered::status(rejection),
             Error::Client(error) => {

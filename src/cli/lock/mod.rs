@@ -4,8 +4,8 @@
 //! With a command, `lock` runs as three processes: the shell's child (`front`), the owner of the
 //! session (`keeper`), and a `sentinel`. The command starts through `tied`, and `arrivals`,
 //! `control_group` and `stop` handle its signals. The module `commands` has `unlock`, `ls`, `show`,
-//! `check` and `break`. `nested` ties a command to the commands around it, `search` finds their
-//! deadlocks for version 1 of the service, and `output` formats all output.
+//! `check` and `break`. `nested` ties a command to the commands around it, and `output` formats all
+//! output.
 
 mod arrivals;
 mod commands;
@@ -16,7 +16,6 @@ mod keeper;
 mod nested;
 mod output;
 mod script;
-mod search;
 mod sentinel;
 mod signals;
 mod stop;
@@ -418,7 +417,7 @@ async fn get(
             never = waiting::explain(questions, names) => match never {},
         };
         match outcome {
-            Ok(Ok(Outcome::Granted(tokens))) => {
+            Ok(Some(Outcome::Granted(tokens))) => {
                 let limit = *args.session.connect_timeout;
                 return match tokio::time::timeout(limit, keeper::has_time_to_spare(client)).await {
                     Ok(is_alive) => Ok(is_alive.then_some(tokens)),
@@ -426,8 +425,12 @@ async fn get(
                 };
             }
             Err(Error::Over) => return Ok(None),
-            Ok(Ok(outcome)) => output.refused(client, outcome).await,
-            Ok(Err(cycle)) => output.nested_deadlock(&cycle),
+            Ok(Some(outcome)) => output.refused(client, outcome).await,
+            Ok(None) => output.ended(
+                Status::Config,
+                "a nested `lock` cannot wait until the cluster activates a newer service version; \
+                 make sure that all members are running and upgraded",
+            ),
             Err(error) => return Err(failed(error)),
         }
     };

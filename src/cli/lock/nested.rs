@@ -7,8 +7,6 @@
 
 use bytes::Bytes;
 
-use super::output::WaitEdge;
-use super::search::Search;
 use super::waiting::holder;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome, Want};
@@ -47,17 +45,17 @@ pub(super) async fn held_above(
     Ok(None)
 }
 
-/// Like [`LockClient::lock`], but on behalf of the enclosing `lock` commands. Returns the cycle
-/// that a [`Search`] has found, if any. Unless the locks are granted, the caller must end the
-/// session, which releases the markers.
+/// Like [`LockClient::lock`], but on behalf of the enclosing `lock` commands. Returns `None` if the
+/// request would have to wait, but the service could not detect a deadlock. Unless the locks are
+/// granted, the caller must end the session, which releases the markers.
 pub(super) async fn lock(
     client: &mut LockClient,
     names: &[Bytes],
     want: Want,
-) -> Result<Result<Outcome, Vec<WaitEdge>>, Error> {
+) -> Result<Option<Outcome>, Error> {
     let outer = outer_sessions();
     if outer.is_empty() {
-        return client.lock(names, want).await.map(Ok);
+        return client.lock(names, want).await.map(Some);
     }
     // Free locks need no markers.
     let attempt = client.lock(names, Want::Now).await?;
@@ -68,34 +66,22 @@ pub(super) async fn lock(
         Outcome::Granted(_) | Outcome::Deadlock { .. } | Outcome::Refused(_) => false,
     };
     if !needs_markers {
-        return Ok(Ok(attempt));
+        return Ok(Some(attempt));
+    }
+    if want != Want::Now && !client.service_follows_markers().await? {
+        return Ok(None);
     }
     let markers = take_markers(client, &outer).await?;
-    // The version is read before the request: an activation does not resolve an earlier cycle.
-    let outcome = if want == Want::Now || client.service_follows_markers().await? {
-        client.lock(names, want).await?
-    } else {
-        let search = Search {
-            questions: client.questions(),
-            own: client.id(),
-            label: client.terms().label.clone(),
-            outer,
-            since: markers.last().map_or(Slot(u64::MAX), |(_, token)| *token),
-        };
-        tokio::select! {
-            outcome = client.lock(names, want) => outcome?,
-            cycle = search.until_found() => return Ok(Err(cycle)),
-        }
-    };
+    let outcome = client.lock(names, want).await?;
     if let Outcome::Granted(_) = outcome {
         for (name, token) in markers {
             client.ask(&Ask::Unlock { name, token: Some(token), session: None }).await?;
         }
     }
-    Ok(Ok(outcome))
+    Ok(Some(outcome))
 }
 
-/// Takes a marker for each outer session. Returns the markers with their tokens, oldest first.
+/// Takes a marker for each outer session. Returns the markers with their tokens.
 async fn take_markers(
     client: &mut LockClient,
     outer: &[String],

@@ -35,14 +35,6 @@ pub(super) struct Output {
     pub(super) has_command: bool,
 }
 
-/// An edge of a cycle of waits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct WaitEdge {
-    pub(super) edge: Edge,
-    /// Whether the edge's `holder` is only ahead in the queue.
-    pub(super) is_reserved: bool,
-}
-
 impl Output {
     /// Prints each lock with its token and session. Beside a command, only JSON is printed.
     pub(super) fn granted(self, tokens: &[(Bytes, Slot)], owner: ClientId) -> Result<(), Failure> {
@@ -208,14 +200,6 @@ impl Output {
             hold_line(hold, None)
         );
         let object = json!({ "result": "deadlock", "cycle": [edge_object(&edge)], "left_out": 0 });
-        self.failure(Status::Busy, &line, &object)
-    }
-
-    /// Returns the deadlock failure for a wait-for cycle through an enclosing `lock` command.
-    pub(super) fn nested_deadlock(self, cycle: &[WaitEdge]) -> Failure {
-        let line = format!("deadlock: {}", waits_line(cycle, 0));
-        let edges: Vec<Value> = cycle.iter().map(|step| edge_object(&step.edge)).collect();
-        let object = json!({ "result": "deadlock", "cycle": edges, "left_out": 0 });
         self.failure(Status::Busy, &line, &object)
     }
 
@@ -390,16 +374,11 @@ pub(super) fn by_object(by: &By, left: Option<Duration>) -> Value {
 }
 
 /// Formats a cycle, as in `ann waits for "b", held by bob, who waits for "a", held by ann`.
+/// An edge that does not begin where the previous one ends is a nested command's.
 pub(super) fn cycle_line(cycle: &[Edge], left_out: u64) -> String {
-    let held = |edge: &Edge| WaitEdge { edge: edge.clone(), is_reserved: false };
-    waits_line(&cycle.iter().map(held).collect::<Vec<_>>(), left_out)
-}
-
-/// Formats a cycle. An edge that does not begin where the previous one ends is a nested command's.
-fn waits_line(cycle: &[WaitEdge], left_out: u64) -> String {
     let mut line = String::new();
     let mut previous_holder = None;
-    for (at, WaitEdge { edge, is_reserved }) in cycle.iter().enumerate() {
+    for (at, edge) in cycle.iter().enumerate() {
         let who = match previous_holder.replace(edge.holder) {
             None => named(&edge.label, edge.session),
             Some(_) if left_out > 0 && at + 1 == cycle.len() => {
@@ -409,11 +388,10 @@ fn waits_line(cycle: &[WaitEdge], left_out: u64) -> String {
             Some(_) => ", whose command".to_owned(),
         };
         let name = harmless(&edge.name);
-        let how = if *is_reserved { "in the queue behind" } else { "held by" };
         let holder = named(&edge.holder_label, edge.holder);
-        line.push_str(&format!("{who} waits for \"{name}\", {how} {holder}"));
+        line.push_str(&format!("{who} waits for \"{name}\", held by {holder}"));
     }
-    if previous_holder != cycle.first().map(|first| first.edge.session) {
+    if previous_holder != cycle.first().map(|first| first.session) {
         line.push_str(", the session that runs this command");
     }
     line

@@ -154,21 +154,18 @@ impl RoomClient {
         }
     }
 
-    /// Like [`Self::name_rows`], with the browser of each name. Returns `None` if the leader runs a
-    /// release that lacks this query.
-    pub(crate) async fn browser_rows(&self) -> Result<Option<Vec<BrowserRow>>, Error> {
+    /// Like [`Self::name_rows`], with the browser of each name.
+    pub(crate) async fn browser_rows(&self) -> Result<Vec<BrowserRow>, Error> {
         let mut rows: Vec<BrowserRow> = Vec::new();
         loop {
             let after = rows.last().map(|last| last.row.name.folded.clone()).unwrap_or_default();
-            let page = match self.query(&Query::BrowserRows { after }).await? {
-                Answer::BrowserRows(page) => page,
-                Answer::Unreadable => return Ok(None),
-                _ => return Err(Error::Unreadable),
+            let Answer::BrowserRows(page) = self.query(&Query::BrowserRows { after }).await? else {
+                return Err(Error::Unreadable);
             };
             let is_last = page.len() < PAGE_ITEMS_MAX;
             rows.extend(page);
             if is_last {
-                return Ok(Some(rows));
+                return Ok(rows);
             }
         }
     }

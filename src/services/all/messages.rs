@@ -285,8 +285,7 @@ pub(crate) enum Query {
     HiddenAuthors { from: Slot, after: Option<Author> },
     /// Asks for the moderator's switches and notice: [`Answer::Settings`].
     Settings,
-    /// Like `NameRows`, and also asks which names share a browser: [`Answer::BrowserRows`]. Nodes
-    /// of 0.12.0 respond with [`Answer::Unreadable`].
+    /// Like `NameRows`, and also asks which names share a browser: [`Answer::BrowserRows`].
     BrowserRows { after: Bytes },
 }
 

@@ -384,12 +384,6 @@ impl Command {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Command> {
         decode(bytes)
     }
-
-    /// Returns the command to send instead, if this reply says that version 4 was not active.
-    pub(crate) fn fallback(self, slot: Slot, reply: &[u8]) -> Option<Command> {
-        let Command::Key(write) = self else { return None };
-        write.fallback(slot, reply).map(Command::from)
-    }
 }
 
 impl From<Append> for Write {
@@ -422,24 +416,6 @@ impl Action {
 
     pub(crate) fn is_deletion(&self) -> bool {
         matches!(self, Action::Delete | Action::DeleteKey)
-    }
-}
-
-impl Write {
-    /// Like [`Command::fallback`], for the write of a key command.
-    pub(crate) fn fallback(self, slot: Slot, reply: &[u8]) -> Option<Write> {
-        let action = match (Reply::decode(slot, reply)?, self.action) {
-            // A new cluster is about to activate version 4, and its keys must get their mark.
-            (Reply::Inactive(_), action) => action,
-            // The cluster is being upgraded, and treats a key as a register until then.
-            (Reply::Refused(super::Refusal::Unreadable), action) => match action {
-                Action::Put(data) => Action::Keep(data),
-                Action::PutSameType(data) => Action::Keep(Data { is_json: false, ..data }),
-                _ => Action::Delete,
-            },
-            _ => return None,
-        };
-        Some(Write { action, ..self })
     }
 }
 

@@ -40,7 +40,6 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("services::lock_job::self_deadlock_is_rejected", own_wait),
         test("services::lock_job::a_cycle_of_nested_commands_is_refused", nested_cycles),
         test("services::lock_job::nested_command_overtakes_waiters_for_its_parent", overtaking),
-        test("services::lock_job::client_detects_nested_deadlocks_under_version_1", version_1),
         test("services::lock_job::nested_commands_without_a_cycle_wait", nested_waits),
         test("services::lock_job::a_terminal_gets_a_prompt_and_advice", interactive),
         test("services::lock_job::the_sessions_of_a_certificate_differ", sessions),
@@ -250,7 +249,6 @@ fn nested_job(file: &Path, own: &str, inner: &str) -> Result<Holder, Failed> {
 /// spelled out, or if another command than the last one gives up.
 async fn nested_cycles() -> Result<(), Failed> {
     let cluster = TestCluster::running(1, &[]).await?;
-    until_version(&cluster, 4).await?;
     for how in ["", "-w 10m"] {
         close_cycle(&cluster.cluster_file(), how).await?;
     }
@@ -278,15 +276,18 @@ async fn close_cycle(file: &Path, how: &str) -> Result<(), Failed> {
 }
 
 /// The inner command wants a free lock, which is reserved for a request that waits for the outer
-/// one. Fails if the service stays at version 1, or if one way to ask takes no markers.
+/// one. Fails if a member that has never run keeps the service at version 1, or if one way to ask
+/// takes no markers.
 async fn overtaking() -> Result<(), Failed> {
-    let mut cluster = locks::alone(1).await?;
+    let mut cluster = TestCluster::new(options(3), |it| it.with_service(Service::Lock))?;
+    cluster.restart(&[NodeId(0), NodeId(1)]).await?;
     let file = cluster.cluster_file();
-    until_version(&cluster, 2).await?;
+    until("a quorum answers", async || Ok(command(&file, &["ls"]).run()?.status == 0)).await?;
     for how in ["-w 60s", "", "--nowait"] {
         let job = overtake(&file, how).await?;
         assert!(job.status.success(), "{how}: {job:?}");
     }
+    cluster.up().await?;
     kill_and_audit(&mut cluster)
 }
 
@@ -299,26 +300,6 @@ async fn overtake(file: &Path, how: &str) -> Result<Output, Failed> {
     let output = job.end()?;
     assert!(both.wait()?.success());
     Ok(output)
-}
-
-async fn until_version(cluster: &TestCluster, version: u32) -> Result<(), Failed> {
-    let line = format!("service version {version} is active");
-    until(&line, async || Ok(cluster.command("status").run()?.out.contains(&line))).await
-}
-
-/// A member that has never run holds the activation back, as one of release 0.4.0 does. Fails if
-/// the command does not search under version 1, or if the search follows only held locks.
-async fn version_1() -> Result<(), Failed> {
-    let mut cluster = TestCluster::new(options(3), |it| it.with_service(Service::Lock))?;
-    cluster.start(NodeId(0))?;
-    cluster.start(NodeId(1))?;
-    let file = cluster.cluster_file();
-    until("a quorum answers", async || Ok(command(&file, &["ls"]).run()?.status == 0)).await?;
-    close_cycle(&file, "").await?;
-    let refused = overtake(&file, "-w 60s").await?;
-    let cycle = "in the queue behind eve, who waits for \"a\"";
-    assert!(String::from_utf8_lossy(&refused.stderr).contains(cycle), "{refused:?}");
-    Ok(())
 }
 
 /// Fails if a chain of waits, or a wait for a sibling, counts as a cycle, or if a marker outlives

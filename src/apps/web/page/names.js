@@ -20,9 +20,6 @@ const ORDERS = {
 
 const HOLDERS = { blocked: "blocked", token: "API token" };
 
-const UNKNOWN_BROWSERS = "The nodes or the gateway run an older release that cannot list which " +
-  "names share a browser.";
-
 const nameOf = row => row.name;
 
 /** Returns the value that the names of one browser share. Any other name stands for itself. */
@@ -61,8 +58,6 @@ export class Names {
     /** The last whole list, and the parts of the next one. */
     this.rows = [];
     this.arriving = [];
-    /** Whether the list reports which names share a browser. */
-    this.hasBrowsers = true;
     /** The rows of each value of `ownerOf`, and the values that belong to the moderator. */
     this.byOwner = new Map();
     this.own = new Set();
@@ -161,10 +156,9 @@ export class Names {
     this.draw();
   }
 
-  onNames({ rows, last, has_browsers: hasBrowsers = false }) {
+  onNames({ rows, last }) {
     this.arriving.push(...rows);
     if (!last) return;
-    this.hasBrowsers = hasBrowsers;
     this.show(this.arriving.splice(0));
   }
 
@@ -229,7 +223,7 @@ export class Names {
   /** Submits `free` or `block`, but asks first if that can affect unselected names. */
   confirm(verb) {
     const appliesToBrowsers = verb === "block" || $("hide-all").checked;
-    if (!appliesToBrowsers || (this.hasBrowsers && !this.affected().length)) {
+    if (!appliesToBrowsers || !this.affected().length) {
       this.submit(verb);
       return;
     }
@@ -244,9 +238,7 @@ export class Names {
       blocks && "They will be locked out.",
       $("hide-all").checked && "Their messages and polls will be hidden, which cannot be undone.",
     ];
-    const who = this.hasBrowsers
-      ? "These names are not selected, but share a browser with a selected name."
-      : `${UNKNOWN_BROWSERS} All other names of the selected browsers are affected too.`;
+    const who = "These names are not selected, but share a browser with a selected name.";
     $("affecting-rule").textContent = [who, ...effects].filter(Boolean).join(" ");
     $("affected").replaceChildren(...this.affected().map(row => {
       const selected = this.othersOf(row).map(nameOf).filter(name => this.selected.has(name));
@@ -287,11 +279,6 @@ export class Names {
     const { size } = this.selected;
     const nothing = this.rows.length ? "No matching names." : "No names are in use.";
     $("name-count").textContent = this.count ? `${size} of ${counted(this.count, "name")} selected` : nothing;
-    // Hiding is final, so it is not offered unless the page can show whom it affects.
-    $("hide-all").disabled = !this.hasBrowsers;
-    $("hide-all").checked &&= this.hasBrowsers;
-    $("hide-all-fault").textContent =
-      this.hasBrowsers ? "" : `${UNKNOWN_BROWSERS} Until they are upgraded, use “Hide” on one of the author's messages.`;
     $("all-names").checked = size > 0;
     $("all-names").indeterminate = size > 0 && size < this.count;
     const blocks = this.selectedBlocks().length;

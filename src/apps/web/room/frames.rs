@@ -186,9 +186,8 @@ pub(super) enum ToPage {
     HiddenPolls(Vec<u64>),
     /// The moderator's switches and the pinned notice.
     Settings(Settings),
-    /// A part of the answer to `names`. Without `has_browsers`, the nodes are too old to report
-    /// which names share a browser.
-    Names { rows: Vec<NameRow>, last: bool, has_browsers: bool },
+    /// A part of the answer to `names`.
+    Names { rows: Vec<NameRow>, last: bool },
     /// The action with this id has left out these names, which were not in use. `done` follows.
     Skipped(ActionId, Vec<String>),
     /// Acknowledges the page's line with this number, and gives its slot if that is still known.

@@ -96,18 +96,12 @@ pub(super) async fn send_names(room: &RoomClient, out: &Out) -> Result<(), Strin
         let [claim, browser] = [row.claim, *browser].map(|claim| claim.map(|claim| claim.0.0));
         NameRow { name: shown(&row.name.shown), holder, claim, browser, since, used, lines }
     };
-    let (rows, has_browsers) = match room.browser_rows().await.map_err(sentence)? {
-        Some(rows) => (rows, true),
-        None => {
-            let rows = room.name_rows().await.map_err(sentence)?.into_iter();
-            (rows.map(|row| BrowserRow { row, browser: None }).collect(), false)
-        }
-    };
+    let rows = room.browser_rows().await.map_err(sentence)?;
     for part in rows.chunks(PART_ROWS) {
         let rows = part.iter().map(row).collect();
-        out.send(&ToPage::Names { rows, last: false, has_browsers }).await;
+        out.send(&ToPage::Names { rows, last: false }).await;
     }
-    out.send(&ToPage::Names { rows: Vec::new(), last: true, has_browsers }).await;
+    out.send(&ToPage::Names { rows: Vec::new(), last: true }).await;
     Ok(())
 }
 
@@ -142,31 +136,9 @@ pub(super) async fn act(
 
 /// Applies a measure exactly once: a late retry could free a reclaimed name, or undo a switch.
 async fn submit(room: &RoomClient, by: &Actor, id: &str, measure: Measure) -> Result<(), Error> {
-    let once = async |id: &str, command: Command| {
-        let reply = session::once((all::NAME, &room.0), id, command.encode()).await?;
-        room::reply(&reply).map(drop)
-    };
-    let outcome = once(id, Command::Moderate { by: by.clone(), measure: measure.clone() }).await;
-    if !matches!(outcome, Err(Error::Inactive(_))) {
-        return outcome;
-    }
-    // Version 1 frees and blocks single names, and accepts any name.
-    let Measure::People { who: Who::Names(names), hides: false, change: Some(change) } = measure
-    else {
-        return outcome;
-    };
-    let held = room.names().await?;
-    if !names.iter().all(|name| held.iter().any(|(held, _)| held.folded == name.folded)) {
-        return Err(Refusal::NoSuchName.into());
-    }
-    for (at, name) in names.into_iter().enumerate() {
-        let command = match change {
-            NameChange::Free => Command::Free { by: by.clone(), name },
-            NameChange::Block => Command::Block { by: by.clone(), name },
-        };
-        once(&format!("{id}/{at}"), command).await?;
-    }
-    Ok(())
+    let command = Command::Moderate { by: by.clone(), measure };
+    let reply = session::once((all::NAME, &room.0), id, command.encode()).await?;
+    room::reply(&reply).map(drop)
 }
 
 async fn measure(room: &RoomClient, action: Action) -> Result<Measure, String> {

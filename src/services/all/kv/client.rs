@@ -237,12 +237,7 @@ impl KvClient {
         condition: Condition,
     ) -> Result<Slot, Error> {
         let command = Command::from(write_for(key, action, condition));
-        let send = |command: &Command| self.wait_for(self.session.call(command.encode()));
-        let mut reply = send(&command).await?;
-        if let Some(fallback) = reply.body.as_ref().and_then(|it| command.fallback(reply.slot, it))
-        {
-            reply = send(&fallback).await?;
-        }
+        let reply = self.wait_for(self.session.call(command.encode())).await?;
         decode_reply(key, &reply)
     }
 
@@ -339,9 +334,8 @@ fn decode_reply(key: &str, reply: &client::Reply) -> Result<Slot, Error> {
     }
     match Reply::decode(reply.slot, body) {
         Some(Reply::Said { .. } | Reply::Done) => Ok(reply.slot),
-        Some(Reply::Inactive(_) | Reply::Refused(all::Refusal::Unreadable)) => {
-            Err(Error::Unsupported)
-        }
+        Some(Reply::Inactive(why)) => Err(Error::Inactive(why)),
+        Some(Reply::Refused(all::Refusal::Unreadable)) => Err(Error::Unsupported),
         _ => Err(Error::Unreadable),
     }
 }

@@ -66,6 +66,9 @@ pub enum Error {
          all members are running and upgraded"
     )]
     Unsupported,
+    /// A write needs a service version that is not active. The text lists the members to upgrade.
+    #[error("{0}")]
+    Inactive(String),
     /// A member rejected the client, for example because only admins may write.
     #[error("{}", .0.cause)]
     Rejected(Refused),
@@ -107,7 +110,8 @@ impl Error {
             | Error::TooManyKeys
             | Error::TotalSizeExceeded
             | Error::Unfinished(_)
-            | Error::Unsupported => false,
+            | Error::Unsupported
+            | Error::Inactive(_) => false,
         }
     }
 }

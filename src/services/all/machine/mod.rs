@@ -105,12 +105,7 @@ impl StateMachine for All {
         }
     }
 
-    fn refusal(&self, command: &[u8], why: &str) -> Vec<u8> {
-        // During an upgrade, old and new nodes give the reply that makes a client write a register.
-        let has_only_topics = matches!(self.version, Version::V2 | Version::V3);
-        if has_only_topics && Version::required_by(command) == Version::V4 {
-            return Reply::Refused(Refusal::Unreadable).encode();
-        }
+    fn refusal(&self, _command: &[u8], why: &str) -> Vec<u8> {
         Reply::Inactive(why.to_owned()).encode()
     }
 

@@ -1,7 +1,7 @@
 //! Keys, registers and event topics in a cluster that mixes this release and the previous one.
 //!
 //! The rolling upgrade starts from the stores of release 0.10.0, and one member is down. The
-//! cluster therefore stays at service version 3 until that member returns.
+//! cluster therefore stays at service version 3 until a node of this release leads.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::api::http_client::{ApiGateway, Http};
 use crate::api::released::with_stores;
 use crate::support::need::Need::{Program, Released};
 use crate::support::released::{self, command_on};
-use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, test_if, until};
+use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, exit, test_if, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -35,8 +35,9 @@ struct Clients {
     _gateway: ApiGateway,
 }
 
-/// Fails if a client of either release fails in a mixed cluster, if the members diverge, or if the
-/// upgrade, a later put or a backup loses a value or an event that was written before version 4.
+/// Fails if a new client waits for version 4, if a member that is down prevents that version, if
+/// the members diverge, or if the upgrade, a later put or a backup loses a value or an event that
+/// was written before version 4.
 async fn rolling_upgrade() -> Result<(), Failed> {
     let previous = released::newest().program;
     let mut cluster = with_stores("0.10.0")?;
@@ -51,20 +52,21 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     let new = Clients::start(&cluster, *PROGRAM).await?;
 
     let mut written = Vec::new();
-    for node in NODES {
+    for _ in 0..2 {
         old.write(&cluster, &mut written).await?;
-        new.write(&cluster, &mut written).await?;
-        if node == NODES[2] {
-            command_on(previous, &cluster, "backup --to=previous.backup").run()?.success()?;
-        } else {
-            cluster.shut_down(node).await?;
-        }
+    }
+    kv(&cluster, "put up.early 1").run()?.fails(exit::CONFIG, "newer service version")?;
+    command_on(previous, &cluster, "backup --to=previous.backup").run()?.success()?;
+    for &node in &NODES[..2] {
+        cluster.shut_down(node).await?;
         cluster.set_program_of(node, Path::new(*PROGRAM));
         cluster.restart(&[node]).await?;
     }
     wait_for_version(&cluster, 4).await?;
+    // The last member still runs the previous release.
+    cluster.up().await?;
     let before_version_4 = written.clone();
-    old.write(&cluster, &mut written).await?;
+    new.write(&cluster, &mut written).await?;
 
     // Of the values of this key, only those that version 4 has written and replaced are gone.
     written.pop();

@@ -8,11 +8,6 @@ use super::check_layout;
 use super::room::Room;
 use crate::support::browser::Browser;
 
-/// Removes the browsers from the list of names, which an older release does not report.
-const WITHOUT_BROWSERS: &str = "const { parse } = JSON;
-    const isDropped = key => key === 'browser' || key === 'has_browsers';
-    JSON.parse = text => parse(text, (key, value) => (isDropped(key) ? undefined : value))";
-
 /// Lets the moderator try the name `test123` between the arrivals of two spammers.
 async fn rename_during_flood(room: &Room) -> Result<(), Failed> {
     room.visitor("spam 1").await?.say("spam 1", "rude 1").await?;
@@ -95,23 +90,6 @@ pub(super) async fn shared_browser() -> Result<(), Failed> {
     browser.slot_of("my homework")?;
     browser.click("#affect")?;
     browser.forgets("my homework")
-}
-
-/// Fails if a page that cannot learn which names share a browser offers to hide by name, selects a
-/// name that the moderator has used, or blocks without a warning.
-pub(super) async fn unknown_browsers() -> Result<(), Failed> {
-    let room = Room::moderated().await?;
-    let browser = &room.browser;
-    rename_during_flood(&room).await?;
-    browser.run(WITHOUT_BROWSERS)?;
-    select_up_to(browser, 3, 4)?;
-    assert_eq!(selected(browser)?, json!(["spam 2", "spam 1"]));
-    browser.sees("#hide-all:disabled", "")?;
-    browser.sees("#hide-all-fault", "older release")?;
-    browser.confirm("#block")?;
-    browser.sees("#affecting", "All other names of the selected browsers")?;
-    browser.click("#affect")?;
-    browser.sees("#manage-status", "Blocked 2 names.")
 }
 
 /// Fails if a name that another moderator has just freed stops the others from being freed, or is

@@ -119,11 +119,6 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test_if("web::pages::a_range_skips_the_moderators_names", NEEDS, cleanup::own_names),
         test_if("web::pages::affected_names_are_listed_first", NEEDS, cleanup::shared_browser),
-        test_if(
-            "web::pages::unknown_browsers_prevent_hiding_by_name",
-            NEEDS,
-            cleanup::unknown_browsers,
-        ),
         test_if("web::pages::an_already_freed_name_is_skipped", NEEDS, cleanup::already_freed),
         test_if("web::pages::a_hidden_message_can_still_block", NEEDS, cleanup::hidden_by_author),
         test_if("web::pages::a_reload_in_an_outage_can_moderate", NEEDS, cleanup::reload_in_outage),

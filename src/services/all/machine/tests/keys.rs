@@ -231,7 +231,7 @@ fn subscribers_get_deletions_without_the_deleted_events() {
     }
 }
 
-/// Fails if version 3 is changed by a key command, does not ask for its fallback, or tells keys
+/// Fails if version 3 is changed by a key command, does not report the reason, or tells keys
 /// from topics. Also fails if a retry after the activation is applied again or refused.
 #[test]
 fn keys_are_registers_until_version_4_is_active() {
@@ -244,16 +244,13 @@ fn keys_are_registers_until_version_4_is_active() {
     let reply = node.apply(&command);
     assert_eq!(node.apply(&topics::Command::Write(put.clone()).encode()), reply);
     assert_eq!(node.all.snapshot(), before);
-    assert_eq!(node.all.refusal(&command, "why"), reply);
+    assert_eq!(node.all.refusal(&command, "why"), Reply::Inactive("why".to_owned()).encode());
 
-    let slot = node.write(put.clone().fallback(Slot(0), &reply).expect("a fallback"));
+    let slot = node.write(Write { action: Action::Keep(text("1")), ..put.clone() });
     let topics::Answer::Last { events, .. } = node.values("orders") else { panic!("refused") };
     assert_eq!(events[0].0, order);
     node.all.activate(4);
-    assert_eq!(node.write(put.clone()), slot);
-
-    let of_new_cluster = All::default().refusal(&command, "why");
-    assert_eq!(put.clone().fallback(Slot(0), &of_new_cluster), Some(put));
+    assert_eq!(node.write(put), slot);
 }
 
 /// Fails if a read mixes the times of its pages, or chases writers that are faster than it.

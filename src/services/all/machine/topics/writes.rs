@@ -81,8 +81,8 @@ impl Topics {
         let at = context.at;
         let now_ms = context.time_ms;
         topics::check_name(&topic)?;
-        // A key command has the content of its fallback, so a retry finds a copy from before the
-        // activation of version 4.
+        // A key command has the content of a kept event, so a retry finds a copy that was written
+        // as one before version 4.
         let content = match &action {
             Action::Append(data) => ("event", &topic, data),
             Action::Keep(data) | Action::Put(data) | Action::PutSameType(data) => {
