@@ -73,11 +73,6 @@ impl Caller {
     fn of(gateway: &Gateway, parts: &Parts, secret: Option<&str>) -> Result<Caller, Error> {
         let given = input::field(parts.uri.query().unwrap_or_default(), "name", Charset::Utf8)?;
         let Some(tokens) = &gateway.tokens else {
-            if ["forwarded", "x-forwarded-for"].iter().any(|it| parts.headers.contains_key(*it)) {
-                let message = "requests forwarded by a proxy require authentication; start the \
-                               gateway with --tokens (or INDELIBLE_TOKENS)";
-                return Err(Code::Forbidden.with(message));
-            }
             let name = given.as_deref().unwrap_or(NAME_DEFAULT);
             check_name(name).map_err(|why| Code::BadRequest.with(why))?;
             return Ok(Caller {

@@ -80,7 +80,7 @@ use self::stream::Feed;
 use self::tokens::Tokens;
 pub(crate) use self::tokens::{TokenFile, TokenFileError};
 use self::watches::Watches;
-use super::web::guard::Guard;
+use super::web::guard::{Guard, is_from_this_machine};
 use super::web::monitor::GatewayMonitor;
 use crate::cluster::{self, Cluster};
 use crate::net::http;
@@ -102,6 +102,10 @@ const WAITS_MAX: usize = CALLS_MAX / 2;
 
 /// The number of connections that the port accepts in addition to one for each stream.
 const OTHER_CONNECTIONS_MAX: usize = 768;
+
+/// The error text for a request from a different machine to an API without tokens.
+const LOCAL_ONLY: &str = "without tokens, the API accepts only direct connections to localhost; to \
+    use a proxy or a host name, start the gateway with --tokens (or INDELIBLE_TOKENS)";
 
 /// The state that all calls share.
 struct Gateway {
@@ -128,7 +132,7 @@ struct Gateway {
 }
 
 /// Serves the API for these clusters until `ending` is cancelled. Without `tokens`, callers are not
-/// authenticated, and `hosts` are the only DNS names to which the API answers.
+/// authenticated, so only this machine is served. `hosts` are the allowed origins.
 pub(crate) async fn serve(
     listener: TcpListener,
     clusters: &[Cluster],
@@ -251,13 +255,14 @@ impl Gateway {
         }
     }
 
-    /// Returns the reason to refuse a call that another site's page may have made.
+    /// Returns the reason to refuse a call that a stranger or another site's page may have made.
     fn refusal(&self, headers: &HeaderMap) -> Option<String> {
         match self.tokens {
             // A page that rebinds a name has no token, so it gets only the OpenAPI document. The
             // origin still counts: a browser adds stored Basic credentials to any page's call.
             Some(_) => self.guard.cross_origin_refusal(headers),
-            None => self.guard.refusal(headers),
+            None if is_from_this_machine(headers) => self.guard.refusal(headers),
+            None => Some(LOCAL_ONLY.to_owned()),
         }
     }
 

@@ -7,9 +7,10 @@
 //! A proxy may rewrite the host or drop its port. An origin whose name the operator has allowed is
 //! therefore accepted even if it differs from the host.
 //!
-//! A page that asks for no secret may serve only this machine. Its listening address cannot ensure
-//! that, because a local proxy connects from loopback, too. So each request is checked for the
-//! traces of a proxy: a forwarding header, or a host or origin other than loopback.
+//! An interface that asks for no secret may serve only this machine. Its listening address cannot
+//! ensure that, because a local proxy connects from loopback, too. So [`is_from_this_machine`]
+//! checks each request for the traces of a proxy: a forwarding header, or a host or origin other
+//! than loopback.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -181,18 +182,29 @@ pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
 }
 
 /// Whether a request shows no trace of a proxy or of a different machine.
-fn is_from_this_machine(headers: &HeaderMap) -> bool {
-    let names_loopback = |header: HeaderName| {
-        let authority = authority_of(&text(headers, header));
-        let name = split(&authority).0;
-        name == "localhost"
-            || name.ends_with(".localhost")
-            || address(name).is_some_and(|address| address.to_canonical().is_loopback())
-    };
+pub(crate) fn is_from_this_machine(headers: &HeaderMap) -> bool {
+    let names_loopback = |header: HeaderName| is_loopback_host(&text(headers, header));
     // By default, nginx adds no header and replaces the host. Only the origin then reveals it.
     !is_forwarded(headers)
         && names_loopback(header::HOST)
         && (!headers.contains_key(header::ORIGIN) || names_loopback(header::ORIGIN))
+}
+
+/// Whether a host, with or without a port or a scheme, always stands for this machine.
+fn is_loopback_host(host: &str) -> bool {
+    let authority = authority_of(host);
+    let name = split(&authority).0;
+    name == "localhost"
+        || name.ends_with(".localhost")
+        || address(name).is_some_and(|address| address.to_canonical().is_loopback())
+}
+
+/// Warns about the allowed hosts that an interface for this machine alone will reject anyway.
+/// `reason` says what the interface lacks.
+pub(crate) fn warn_of_remote_hosts(hosts: &[String], reason: &str) {
+    for host in hosts.iter().filter(|host| !is_loopback_host(host)) {
+        tracing::warn!("requests for {host} will be rejected despite --host, because {reason}");
+    }
 }
 
 /// Returns the value of a header in lower case, cut to the maximum length of a DNS name.

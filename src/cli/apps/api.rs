@@ -40,8 +40,8 @@ pub(crate) struct ApiArgs {
     /// File of API tokens, one `NAME SECRET` per line. A secret needs at least 16 bytes. To
     /// restrict a token, add permissions after its secret: an access level (`read` or `write`) and
     /// the resources that it may use (`room`, `locks`, `polls`, `topics`, `topic:NAME`). The file
-    /// is reloaded when it changes, and on SIGHUP. Configuring tokens disables the API's Host
-    /// header check
+    /// is reloaded when it changes, and on SIGHUP. Without tokens, the API rejects requests that
+    /// come through a proxy or use a host name other than localhost
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command
@@ -157,6 +157,10 @@ fn check_needs_no_tokens(
 }
 
 impl Api {
+    pub(crate) fn has_tokens(&self) -> bool {
+        self.tokens.is_some()
+    }
+
     /// Returns the startup message with the API's URL.
     pub(crate) fn line(&self) -> String {
         let state = match Reach::of(self.address) {

@@ -10,6 +10,7 @@ use futures_util::future::OptionFuture;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ApiArgs, EntryRule};
+use crate::apps::web::guard::warn_of_remote_hosts;
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
 use crate::cli::common::args::{ClusterArgs, check_rereadable, service};
@@ -146,6 +147,10 @@ pub(crate) async fn serve(
     ending: &CancellationToken,
 ) {
     raise_file_limit();
+    // Beside a page, the names are meant for the page.
+    if page.is_none() && api.as_ref().is_some_and(|api| !api.has_tokens()) {
+        warn_of_remote_hosts(hosts, "the API has no tokens; pass --tokens (or INDELIBLE_TOKENS)");
+    }
     let monitor = GatewayMonitor::new(clusters);
     let page = page.map(|(page, behind)| page.serve(behind, &monitor, ending.clone()));
     let api = api.map(|api| api.serve(clusters, hosts, &monitor, ending.clone()));

@@ -54,7 +54,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::guard::Guard;
+use super::guard::{Guard, warn_of_remote_hosts};
 use super::monitor::GatewayMonitor;
 use super::site;
 use crate::cluster::Cluster;
@@ -225,7 +225,13 @@ pub(crate) async fn serve_with(
     limit_unsent(&listener, UNSENT_BYTES_MAX);
     let is_private = rules.secrets.borrow().join_code.is_some() || rules.user_header.is_some();
     let guard = Guard::for_gateways(&hosts, &others, is_private);
-    let guard = guard.local_only(!is_private && !rules.is_open);
+    let is_local_only = !is_private && !rules.is_open;
+    if is_local_only {
+        let reason = "the room has no join code or login; pass --join-code-file FILE (or \
+                      INDELIBLE_JOIN_CODE), or --open (or INDELIBLE_WEB_OPEN=1) to admit everyone";
+        warn_of_remote_hosts(&hosts, reason);
+    }
+    let guard = guard.local_only(is_local_only);
     let hub = Arc::new(Hub::open(clusters, others, Admission::new(rules)));
     let tabs = TaskTracker::new();
     let counted = tabs.clone();

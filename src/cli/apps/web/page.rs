@@ -32,8 +32,8 @@ pub(crate) struct PageArgs {
     others: Vec<String>,
     /// Allowed host name for the web UI, in addition to IP addresses and localhost. Use NAME:PORT
     /// to allow only one port. Include the name or address of any proxy, and the host names in
-    /// --others. Requests for such a name need a join code, a login or --open. Also applies to the
-    /// API, unless API tokens are configured
+    /// --others. Requests for such a name need a join code, a login or --open. The API needs tokens
+    /// instead
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,
