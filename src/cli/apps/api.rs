@@ -22,12 +22,16 @@ const CALL_CONNECTIONS: u64 = 512;
 /// The setting that gives the API's address, as messages name it.
 const FLAG: &str = "--api (or INDELIBLE_API)";
 
-/// The source of the web UI's join code or login, which the API must not bypass.
+/// A rule for who may enter the gateway, which the API must not bypass.
 pub(crate) enum EntryRule<'a> {
-    /// The flags or variables of this run.
+    /// A join code or a login from the flags or variables of this run.
     Given,
-    /// An earlier run of `local`, which left this file.
+    /// A join code that `local` will generate.
+    Generated,
+    /// The join code of an earlier run of `local`, which left this file.
     Remembered(&'a Path),
+    /// A proxy, whose requests may look like local ones.
+    Proxy,
 }
 
 #[derive(clap::Args)]
@@ -146,6 +150,14 @@ fn check_needs_no_tokens(
              delete {}",
             record.display()
         ),
+        Some(EntryRule::Generated) => {
+            "let clients bypass the join code that is generated for the web UI".to_owned()
+        }
+        Some(EntryRule::Proxy) => {
+            "be open to anyone who can reach it through the proxy in --trusted-proxy (or \
+             INDELIBLE_TRUSTED_PROXY)"
+                .to_owned()
+        }
         None => return Ok(()),
     };
     let line = format!(

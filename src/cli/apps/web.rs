@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use futures_util::future::OptionFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Api, ApiArgs, EntryRule};
+use super::api::{Api, ApiArgs};
 use crate::apps::web::guard::warn_of_remote_hosts;
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
@@ -121,7 +121,7 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
             .map_err(|error| Failure::system(&error))?;
         let flag = "--listen (or INDELIBLE_WEB_LISTEN)";
         let page = listen.map(|listen| WebPage::prepare(&args.page, listen, flag)).transpose()?;
-        let api = args.api.open(args.page.has_entry_rules().then_some(EntryRule::Given))?;
+        let api = args.api.open(args.page.entry_rule())?;
         for line in page.iter().map(WebPage::line).chain(api.iter().map(Api::line)) {
             crate::cli::write_line(&line)?;
         }

@@ -283,7 +283,8 @@ async fn hidden_in_replay() -> Result<(), Failed> {
 
 /// Runs `local` in an empty network namespace. Fails if a room beyond loopback or behind a proxy has
 /// no join code or a new one on each start, if a code file is forgotten, if a loopback room gets a
-/// code, or if a refusal does not name the file that remembers the code.
+/// code, if a refusal does not name the file that remembers the code, or if an API without tokens
+/// starts beside a generated code or a proxy.
 async fn join_code() -> Result<(), Failed> {
     let folder = data()?;
     let folder = folder.path();
@@ -300,6 +301,13 @@ async fn join_code() -> Result<(), Failed> {
         Ok::<_, Failed>(printed.into_iter().find(|line| line.contains("join code")))
     };
     assert_eq!(code_line("127.0.0.1:7080").await?, None);
+    for (flags, danger) in [
+        ("0.0.0.0:7080", "join code that is generated"),
+        ("--trusted-proxy 127.0.0.1", "join code that is generated"),
+        ("--trusted-proxy 127.0.0.1 --open", "through the proxy"),
+    ] {
+        isolated(&format!("{flags} --api")).run()?.fails(64, "--tokens")?.fails(64, danger)?;
+    }
     let line = code_line("0.0.0.0:7080").await?.ok_or("no code")?;
     let saved = folder.join("team/join-code.txt");
     let link = format!("http://127.0.0.1:7080/#code={}", fs::read_to_string(&saved)?.trim());

@@ -14,6 +14,7 @@ use super::secrets::{SecretSource, SecretSources};
 use super::usage;
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::{self, Clusters, Rules, Settings};
+use crate::cli::apps::api::EntryRule;
 use crate::cli::common::exit::{Failure, Status};
 use crate::net::http;
 use crate::server::transport::listener;
@@ -77,6 +78,14 @@ impl PageArgs {
     /// Whether people need a join code or a login.
     pub(crate) fn has_entry_rules(&self) -> bool {
         self.join_code.is_some() || self.join_code_file.is_some() || self.user_header.is_some()
+    }
+
+    /// The rule in these flags that an API without tokens would bypass.
+    pub(crate) fn entry_rule(&self) -> Option<EntryRule<'static>> {
+        if self.has_entry_rules() {
+            return Some(EntryRule::Given);
+        }
+        (!self.trusted_proxy.is_empty()).then_some(EntryRule::Proxy)
     }
 
     /// Checks that a moderator secret is only given for a cluster that runs all services.

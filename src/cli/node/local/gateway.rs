@@ -54,7 +54,10 @@ impl GatewayArgs {
         let record = join_code::record(dir);
         let entry_rule = match remembered_code {
             Some(_) => Some(EntryRule::Remembered(&record)),
-            None => self.page.has_entry_rules().then_some(EntryRule::Given),
+            None if page.as_ref().is_some_and(|(page, _)| self.generates_code(page)) => {
+                Some(EntryRule::Generated)
+            }
+            None => self.page.entry_rule(),
         };
         let api = self.api.open(entry_rule)?;
         Ok(Gateway { page, api, hosts: self.page.host.clone(), remembered_code, code_line: None })
@@ -85,13 +88,18 @@ impl GatewayArgs {
             page.require_code(file)?;
             gateway.code_line =
                 Some(format!("The room still requires the join code in {}", file.display()));
-        } else if page.is_exposed() && self.lacks_entry_flags() {
+        } else if self.generates_code(page) {
             let file = join_code::generated(dir)?;
             let link = page.require_code(&file)?;
             gateway.code_line =
                 Some(format!("The join code is saved in {}. To join, open {link}", file.display()));
         }
         Ok(())
+    }
+
+    /// Whether the page gets a generated join code, unless an earlier run has left one.
+    fn generates_code(&self, page: &WebPage) -> bool {
+        page.is_exposed() && self.lacks_entry_flags()
     }
 
     /// Whether the flags leave open who may enter the room.
