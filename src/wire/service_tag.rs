@@ -47,6 +47,12 @@ pub(crate) const TOPICS_DENIED: &[u8] = &[TOPIC, b'?'];
 /// The tag of a command with a deadline.
 pub(crate) const DEADLINE: u8 = b'd';
 
+/// Whether a query of the room lists its names, their activity, or the browsers that they share.
+pub(crate) fn lists_names(query: &[u8]) -> bool {
+    // The encoding of a query begins with its number, which has a fixed width.
+    matches!(query, [ROOM, 6 | 9 | 12, ..])
+}
+
 /// Splits a command into its deadline, if it has one, and the command proper.
 pub(crate) fn split_deadline(command: &[u8]) -> (Option<u64>, &[u8]) {
     match command.strip_prefix(&[DEADLINE]).and_then(<[u8]>::split_first_chunk) {

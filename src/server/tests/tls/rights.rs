@@ -17,6 +17,9 @@ use crate::wire::service_tag::{TOPIC, TOPICS_DENIED};
 const EVENT: &[u8] = b"t password";
 const MESSAGE: &[u8] = b"c hello";
 
+/// The beginning of the query for the names that share a browser.
+const BROWSERS: &[u8] = b"r\x0c";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Right {
     Plain,
@@ -62,6 +65,9 @@ fn needed_right(request: &ToNode) -> Right {
         | ToNode::First(FirstRequest { request: Request { body, .. }, .. })
         | ToNode::Multiplexed { call: SessionCall::Request { body, .. }, .. } => {
             for_topics(body, Right::Admin)
+        }
+        ToNode::Query { body, .. } | ToNode::Watch { query: body, .. } if body == BROWSERS => {
+            Right::Admin
         }
         ToNode::Query { body, .. } | ToNode::Watch { query: body, .. } => {
             for_topics(body, Right::Reader)
@@ -119,6 +125,8 @@ fn requests(client: ClientId, slot: Slot) -> Vec<ToNode> {
         ToNode::Retention { id, order: None, is_preview: true },
         ToNode::Multiplexed { session, call: SessionCall::KeepAlive { id } },
         ToNode::Multiplexed { session, call: SessionCall::End },
+        ToNode::Query { id, body: BROWSERS.into() },
+        ToNode::Watch { id, query: BROWSERS.into(), known: 0 },
         ToNode::End,
         ToNode::Leave,
     ];
@@ -248,6 +256,8 @@ async fn custom_services_are_open_to_every_certificate() {
     let ann = read(&ca.issue("ann", Owner::Client), &servers.cluster);
     let mut connection = Connection::open(&servers, 0, &ann).await;
     assert_eq!(connection.entries(message).await, [EVENT, MESSAGE]);
-    assert!(!connection.is_denied(&ToNode::Query { id: 1, body: EVENT.into() }).await);
+    for body in [EVENT, BROWSERS] {
+        assert!(!connection.is_denied(&ToNode::Query { id: 1, body: body.into() }).await);
+    }
     servers.stop().await;
 }

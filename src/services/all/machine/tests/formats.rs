@@ -181,3 +181,21 @@ fn a_restore_frees_the_old_state_first() {
     node.all.try_restore(&snapshot).expect("its own snapshot");
     assert_eq!(node.all.snapshot(), snapshot);
 }
+
+/// The nodes check the right to a query by its bytes. Fails if they misread its number.
+#[test]
+fn the_lists_of_names_are_recognized() {
+    let (after, from) = (Bytes::new, Slot(0));
+    for (query, lists_names) in [
+        (Query::Names { after: after() }, true),
+        (Query::NameRows { after: after() }, true),
+        (Query::BrowserRows { after: after() }, true),
+        (Query::Polls { before: None }, false),
+        (Query::Hidden { from }, false),
+        (Query::Events { from, limit: 1 }, false),
+        (Query::HiddenAuthors { from, after: None }, false),
+        (Query::Settings, false),
+    ] {
+        assert_eq!(service_tag::lists_names(&query.encode()), lists_names, "{query:?}");
+    }
+}
