@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mimalloc::{MiMalloc, sys};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
+use crate::tools::signals;
+
 /// How long mimalloc keeps freed memory, in milliseconds. With its default of one second, a node's
 /// peak would include all the large buffers that it has freed in that time.
 const PURGE_DELAY_MS: c_long = 25;
@@ -47,9 +49,10 @@ extern "C" fn record_huge_pages() {
     HAD_HUGE_PAGES.store(transparent_huge_pages_are_disabled() == Ok(false), Ordering::Relaxed);
 }
 
-/// Starts a user's program with the setting for huge pages that this process has inherited.
-/// mimalloc disables them with a flag that survives `fork` and `exec`.
+/// Starts a user's program with the signal mask and the setting for huge pages that this process
+/// has inherited. mimalloc disables huge pages with a flag that survives `fork` and `exec`.
 pub(super) fn with_inherited_settings<T>(start: impl FnOnce() -> T) -> T {
+    let start = || signals::with_inherited_mask(start);
     if !HAD_HUGE_PAGES.load(Ordering::Relaxed) {
         return start();
     }

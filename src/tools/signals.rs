@@ -7,14 +7,17 @@
 //!   operators send it to make servers reload. A node exits only if it has just lost its terminal,
 //!   and `web` never does. A command that has nothing to reload stops.
 //! - Children can be waited for, even if SIGCHLD was inherited as ignored.
+//! - A command whose work a signal leaves unfinished dies of that signal, because only then does a
+//!   shell stop its script.
 //!
-//! Only `lock` keeps the inherited settings, because its job must get them.
+//! Only `lock` keeps ignoring signals, because its job must inherit that. Every command unblocks
+//! the signals above, and a job gets the inherited mask back.
 
 use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -39,6 +42,43 @@ static IS_NOHUP: LazyLock<bool> = LazyLock::new(|| Masks::read("self").ignores(S
 /// The number of the latest signal for [`stop_signal`], or 0.
 static RECEIVED: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
+/// The signals that were blocked at startup.
+static INHERITED_MASK: OnceLock<libc::sigset_t> = OnceLock::new();
+
+/// Unblocks the signals that commands wait for: a mask survives `exec`. Must run before any thread
+/// is started, because each thread has its own mask.
+#[allow(unsafe_code)]
+pub(crate) fn unblock() {
+    // SAFETY: a set consists of integers, and both functions only write to the valid `set`.
+    let set = unsafe {
+        let mut set = std::mem::zeroed();
+        libc::sigemptyset(&raw mut set);
+        for signal in [Signal::INT, Signal::TERM, Signal::HUP, Signal::CHILD] {
+            libc::sigaddset(&raw mut set, signal.as_raw());
+        }
+        set
+    };
+    INHERITED_MASK.get_or_init(|| change_mask(libc::SIG_UNBLOCK, set));
+}
+
+/// Starts a user's program with the signal mask that this process has inherited.
+pub(crate) fn with_inherited_mask<T>(start: impl FnOnce() -> T) -> T {
+    let Some(inherited) = INHERITED_MASK.get() else { return start() };
+    let own = change_mask(libc::SIG_SETMASK, *inherited);
+    let started = start();
+    change_mask(libc::SIG_SETMASK, own);
+    started
+}
+
+/// Changes the signal mask of this thread, and returns the previous one.
+#[allow(unsafe_code)]
+fn change_mask(how: i32, set: libc::sigset_t) -> libc::sigset_t {
+    let mut previous = set;
+    // SAFETY: both pointers are valid. The call fails only for an invalid `how`.
+    unsafe { libc::pthread_sigmask(how, &raw const set, &raw mut previous) };
+    previous
+}
+
 /// Replaces the inherited settings of a long-running command. Must run before any handler is
 /// installed.
 #[allow(unsafe_code)]
@@ -62,7 +102,13 @@ pub(crate) fn stop_signal() -> io::Result<impl Future<Output = ()>> {
     for number in stopping().map(Signal::as_raw) {
         signal_hook::flag::register_usize(number, Arc::clone(&RECEIVED), number as usize)?;
     }
-    Ok(Signals::open(stopping())?.first())
+    let signals = Signals::open(stopping())?;
+    Ok(async move {
+        // A signal may have come between the two registrations.
+        if received().is_none() {
+            signals.first().await;
+        }
+    })
 }
 
 /// Like [`stop_signal`], for a server, which handles SIGHUP separately.
@@ -75,13 +121,22 @@ pub(crate) fn received() -> Option<Signal> {
     Signal::from_named_raw(RECEIVED.load(Ordering::SeqCst) as i32)
 }
 
-/// Runs `clean_up` and exits when a signal stops a command that may be blocked in a system call.
-/// The result of `clean_up` lives until the exit.
+/// Terminates this process with a signal that it has handled. Returns only if that is impossible.
+pub(crate) fn die_of(signal: i32) {
+    // Process 1 cannot die of its own signal, and would abort.
+    if std::process::id() != 1 {
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    }
+}
+
+/// Runs `clean_up` and dies of the signal that stops a command, which may be blocked in a system
+/// call. The result of `clean_up` lives until the end.
 pub(crate) fn exit_after<T: 'static>(clean_up: fn() -> T) -> io::Result<()> {
     let mut signals = signal_hook::iterator::Signals::new(stopping().map(Signal::as_raw))?;
     let wait = move || {
         if let Some(number) = signals.forever().next() {
             let _kept = clean_up();
+            die_of(number);
             std::process::exit(128 + number);
         }
     };

@@ -11,7 +11,9 @@
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
+use std::pin::pin;
 
+use rustix::process::Signal;
 use tokio::sync::{mpsc, oneshot};
 
 use super::awaited::Awaited;
@@ -19,7 +21,7 @@ use super::history;
 use super::lines::{Delivery, Gap};
 use super::{ChatArgs, Start};
 use crate::cli::broken_pipe;
-use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::exit::{Failure, Status, die_of};
 use crate::client::{Client, ErrorKind};
 use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};
@@ -158,11 +160,16 @@ impl Pipe<'_> {
     }
 
     async fn follow(&mut self) -> Result<(), Failure> {
+        let mut interrupted = pin!(tokio::signal::ctrl_c());
         loop {
             tokio::select! {
                 Some(page) = self.pages.recv() => self.print(page).await?,
                 event = self.awaited.next() => self.awaited.on_event(event)?,
-                _ = tokio::signal::ctrl_c() => return Ok(()),
+                _ = &mut interrupted => {
+                    // Ctrl-C is the normal way to stop following, but not to stop sending.
+                    let is_done = self.awaited.are_all_decided();
+                    return if is_done { Ok(()) } else { Err(die_of(Signal::INT.as_raw())) };
+                }
                 // An earlier exit could lose messages.
                 failure = broken_pipe(), if self.awaited.are_all_decided() => return Err(failure),
             }

@@ -257,11 +257,8 @@ pub(crate) fn status_of(signal: i32) -> u8 {
 
 /// Terminates this process with a signal that it has handled. Returns only if that is impossible.
 pub(crate) fn die_of(signal: i32) -> Failure {
-    // Process 1 cannot die of its own signal, and would abort.
-    if std::process::id() != 1 {
-        logging::flush();
-        let _ = signal_hook::low_level::emulate_default_handler(signal);
-    }
+    logging::flush();
+    signals::die_of(signal);
     Failure::silent(status_of(signal))
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::output::{self, Output, by_line, by_object, cycle_line, edge_object, refusal_line};
-use super::signals::interrupted;
+use super::signals::{end_of, interrupted};
 use super::{SessionArgs, commands};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
@@ -58,7 +58,11 @@ pub(super) async fn run(args: &SessionArgs, cluster: &Cluster, path: &Path) -> R
     let (client, output) = (args.open(cluster)?, args.output());
     let done = tokio::select! {
         done = execute(&client, output, lines, is_interactive) => done,
-        failure = interrupted => Err(failure),
+        signal = interrupted => {
+            // If this fails, the session expires after its time to live.
+            let _ = client.end().await;
+            return Err(end_of(signal.as_raw()));
+        }
     };
     if done.as_ref().is_err_and(|failure| failure.is(Status::Unavailable)) {
         return done;

@@ -17,10 +17,10 @@ pub(super) fn open(signals: &[Signal]) -> Result<Signals, Failure> {
     Signals::open(not_ignored(signals)).map_err(|error| Failure::system(&error))
 }
 
-/// Resolves to a failure with the exit status of the signal that asks this process to end.
-pub(super) fn interrupted() -> Result<impl Future<Output = Failure>, Failure> {
+/// Resolves to the signal that asks this process to end.
+pub(super) fn interrupted() -> Result<impl Future<Output = Signal>, Failure> {
     let mut signals = open(&[Signal::INT, Signal::TERM, Signal::HUP])?;
-    Ok(async move { Failure::silent(status_of(signals.next().await.as_raw())) })
+    Ok(async move { signals.next().await })
 }
 
 /// Returns the failure for an end by this signal, or dies of it if it is SIGINT. After Ctrl-C, a

@@ -1,6 +1,7 @@
-//! Tests of the one rule for signals, with commands that inherit signals as ignored.
+//! Tests of the one rule for signals, with commands that inherit signals as ignored or blocked.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,7 +25,8 @@ pub(super) fn tests() -> Vec<Trial> {
         test("operations::signals::only_nohup_keeps_the_live_view_running", live_view),
         test("operations::signals::the_master_works_under_nohup_and_without_sigchld", master),
         test("operations::signals::local_sees_a_dead_node_without_sigchld", dead_node),
-        test("operations::signals::a_job_inherits_ignored_signals", job),
+        test("operations::signals::a_job_inherits_ignored_and_blocked_signals", job),
+        test("operations::signals::only_unfinished_work_dies_of_ctrl_c", ctrl_c),
         test("operations::signals::an_interrupted_demo_removes_its_stores", demo),
         test("operations::signals::an_interrupted_bench_prints_its_result", bench),
         test_if(
@@ -38,6 +40,13 @@ pub(super) fn tests() -> Vec<Trial> {
 /// Returns a command that inherits these signals, such as `INT,TERM`, as ignored.
 fn ignoring(signals: &str, inner: &Command) -> Command {
     let mut env = command("env", &format!("--ignore-signal={signals}"));
+    env.wrap(inner);
+    env
+}
+
+/// Returns a command that inherits these signals as blocked.
+fn blocking(signals: &str, inner: &Command) -> Command {
+    let mut env = command("env", &format!("--block-signal={signals}"));
     env.wrap(inner);
     env
 }
@@ -96,19 +105,20 @@ async fn live_view() -> Result<(), Failed> {
     let live = || indelible(&format!("demo live --listen=127.0.0.1:{}", ports.port(0)));
     let mut under_nohup = start(&mut ignoring("HUP,INT", &live()), data.path(), "Ctrl-C").await?;
     // A handler would act only later, so its absence is the evidence.
-    assert!(ignores(
-        &fs::read_to_string(format!("/proc/{}/status", under_nohup.id()))?,
-        Signal::HUP
-    ));
+    assert!(lists(&status_of(&under_nohup)?, "SigIgn:", Signal::HUP));
     under_nohup.signal(Signal::HUP)?;
     http::wait_for(ports.port(0), "/", 200).await?;
     under_nohup.stop(Signal::INT).await?;
     start(&mut live(), data.path(), "Ctrl-C").await?.stop(Signal::HUP).await
 }
 
-/// Whether the text of `/proc/PID/status` lists a signal as ignored.
-fn ignores(status: &str, signal: Signal) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).expect("a mask");
+fn status_of(child: &Child) -> std::io::Result<String> {
+    fs::read_to_string(format!("/proc/{}/status", child.id()))
+}
+
+/// Whether the text of `/proc/PID/status` lists a signal in this field.
+fn lists(status: &str, field: &str, signal: Signal) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix(field)).expect("a mask");
     u64::from_str_radix(mask.trim(), 16).expect("a number") >> (signal.as_raw() - 1) & 1 == 1
 }
 
@@ -140,14 +150,66 @@ async fn dead_node() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the rule for long-running commands also resets the signals of a job under `lock`.
+/// Fails if the rule for long-running commands also resets the signals of a job under `lock`, or if
+/// `lock` waits forever for a blocked SIGCHLD.
 async fn job() -> Result<(), Failed> {
     let cluster = TestCluster::running(1, &[]).await?;
     let mut lock = cluster.command("lock job");
     lock.args(["--", "cat", "/proc/self/status"]);
-    let status = ignoring("HUP,INT", &lock).run_async().await?.success()?;
-    let ignored = [Signal::HUP, Signal::INT, Signal::TERM].map(|signal| ignores(&status, signal));
-    assert_eq!(ignored, [true, true, false]);
+    let status = blocking("TERM,CHLD", &ignoring("HUP,INT", &lock)).run_async().await?.success()?;
+    let listed = |field| {
+        [Signal::HUP, Signal::INT, Signal::TERM, Signal::CHILD].map(|it| lists(&status, field, it))
+    };
+    assert_eq!(listed("SigIgn:"), [true, true, false, false]);
+    assert_eq!(listed("SigBlk:"), [false, false, true, true]);
+    Ok(())
+}
+
+/// Interrupts each command that handles SIGINT. Fails if one exits with its work unfinished, so that
+/// a shell continues its script, if a server reports a failure, or if a signal stays blocked.
+async fn ctrl_c() -> Result<(), Failed> {
+    const DIES: bool = true;
+    let (up, down) = (TestCluster::running(1, &[]).await?, TestCluster::formatted(3)?);
+    up.command("lock held --ttl=1h").run()?.success()?;
+    let (data, ports) = (data()?, Ports::reserve(1)?);
+    let alone = |line: &str| {
+        let mut command = indelible(line);
+        command.current_dir(data.path());
+        command
+    };
+    let mut waiting_job = up.command("lock held");
+    waiting_job.args(["--", "true"]);
+    for (command, input, dies) in [
+        (down.command("backup --to=room.backup"), None, DIES),
+        (down.command("chat --name=ann --follow"), Some("undecided\n"), DIES),
+        (waiting_job, None, DIES),
+        (up.command("lock held --ttl=1m"), None, DIES),
+        (up.command("lock --script=-"), None, DIES),
+        (alone("bench --local=1 --seconds=9000"), None, DIES),
+        (alone("demo kill --kills=1000"), None, DIES),
+        (alone("master --data=."), None, DIES),
+        (up.command("chat --name=ann --follow"), Some(""), !DIES),
+        (up.command("poll client --name=ann --results=results --answer=yes"), None, !DIES),
+        (up.command("web --listen=127.0.0.1:0"), None, !DIES),
+        (down.on_store(indelible::NodeId(0), "node --id=0"), None, !DIES),
+        (alone(&format!("local room --members=1 --port={}", ports.port(0))), None, !DIES),
+        (alone("demo live --listen=127.0.0.1:0"), None, !DIES),
+    ] {
+        let mut blocked = blocking("HUP,INT,TERM,CHLD", &command);
+        blocked.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut child = blocked.start()?;
+        // The input ends after its text, or else stays open until the command has ended.
+        let mut stdin = child.stdin.take();
+        if let Some(text) = input {
+            stdin.take().ok_or("no pipe")?.write_all(text.as_bytes())?;
+        }
+        let handles = async || Ok(lists(&status_of(&child)?, "SigCgt:", Signal::INT));
+        until(&format!("{command:?} handles SIGINT"), handles).await?;
+        child.signal(Signal::INT)?;
+        let status = child.ended().await?;
+        let expected = if dies { (None, Some(Signal::INT.as_raw())) } else { (Some(0), None) };
+        assert_eq!((status.code(), status.signal()), expected, "{command:?}");
+    }
     Ok(())
 }
 
