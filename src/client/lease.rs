@@ -18,7 +18,8 @@ pub enum Lease {
     /// The session has no time to live, or no answer has arrived yet.
     #[default]
     None,
-    /// The cluster will not end the session before this time.
+    /// The cluster will not end the session before this time. An `Instant` stands still while the
+    /// machine is suspended, so the client moves this time back within a second of a wake-up.
     Until(Instant),
     /// The session has ended, and none of its requests will be applied any more.
     Over,
@@ -49,6 +50,15 @@ pub(super) struct LeaseState {
     is_ending: bool,
     /// Whether the leader had no room for the session, which therefore never gets a lease.
     is_refused: bool,
+    wake_up: Option<WakeUp>,
+}
+
+/// The end of this machine's latest suspension.
+#[derive(Clone, Copy, Debug)]
+struct WakeUp {
+    noticed_at: Instant,
+    /// The length of all suspensions so far, up to the time to live.
+    asleep: Duration,
 }
 
 impl LeaseState {
@@ -62,6 +72,7 @@ impl LeaseState {
             due: None,
             is_ending: false,
             is_refused: false,
+            wake_up: None,
         }
     }
 
@@ -104,7 +115,23 @@ impl LeaseState {
         !self.asked.is_empty() || self.is_ending
     }
 
-    fn extend(&mut self, sent_at: Instant) {
+    /// Shortens the lease by the time that this machine was suspended, and renews it at once.
+    pub(super) fn on_wake_up(&mut self, asleep: Duration, now: Instant) {
+        if let Lease::Until(until) = &mut self.lease {
+            *until -= asleep.min(self.ttl);
+        }
+        self.due = self.due.map(|due| due.min(now));
+        let earlier = self.wake_up.map_or(Duration::ZERO, |last| last.asleep);
+        self.wake_up = Some(WakeUp { noticed_at: now, asleep: (earlier + asleep).min(self.ttl) });
+    }
+
+    fn extend(&mut self, mut sent_at: Instant) {
+        // A message from before a suspension is older than its `Instant` shows.
+        if let Some(wake_up) = self.wake_up
+            && sent_at < wake_up.noticed_at
+        {
+            sent_at -= wake_up.asleep;
+        }
         let until = sent_at + self.ttl;
         let held = match self.lease {
             Lease::Until(held) => held,
@@ -224,6 +251,28 @@ mod tests {
         assert!(!lease_state.on_alive(second), "once");
         lease_state.on_applied(at(100));
         assert_eq!(lease_state.lease(), Lease::Until(at(1100)));
+    }
+
+    /// Fails if a suspension does not shorten the lease or delays its renewal, or if an answer to
+    /// an earlier keep-alive or request restores the lost time.
+    #[test]
+    fn time_asleep_counts_against_the_lease() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut lease_state = LeaseState::new(TTL);
+        lease_state.on_applied(start);
+        let before = asked(lease_state.overdue(at(200)));
+        for (asleep, noticed_at) in [(400, 210), (100, 220)] {
+            lease_state.on_wake_up(Duration::from_millis(asleep), at(noticed_at));
+        }
+        assert_eq!(lease_state.lease(), Lease::Until(at(300)));
+        let after = asked(lease_state.overdue(at(220)));
+        lease_state.on_applied(at(100));
+        assert_eq!(lease_state.lease(), Lease::Until(at(400)));
+        assert!(lease_state.on_alive(before));
+        assert_eq!(lease_state.lease(), Lease::Until(at(500)));
+        assert!(lease_state.on_alive(after));
+        assert_eq!(lease_state.lease(), Lease::Until(at(1020)));
     }
 
     /// Fails if a rejected keep-alive is not retried early, or if a keep-alive is sent before it is

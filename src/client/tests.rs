@@ -182,6 +182,34 @@ async fn unanswered_requests_are_resent_in_order_after_a_reconnect() {
     assert_eq!(within(second.reply()).await.expect("applied").slot, Slot(8));
 }
 
+/// The machine sleeps for the whole lease, and the node answers nothing afterward. Fails if the
+/// client keeps its lease, with a connection or without one.
+#[tokio::test]
+async fn a_lease_is_over_after_a_long_suspension() {
+    const TTL: Duration = Duration::from_hours(1);
+    for is_connected in [true, false] {
+        let (cluster, mocks) = mocks(1).await;
+        let options = Options { ttl: TTL, ..Options::default() };
+        let client = Client::open_with(&cluster, ClientId(1), options);
+        let mut conn = mocks[0].open(Some(0)).await;
+        let _ticket = client.submit(body("lock")).await.expect("taken");
+        let number = conn.request().await;
+        conn.apply(number, 7).await;
+        let mut status = client.status();
+        within(status.wait_for(|it| it.lease != Lease::None)).await.expect("a lease");
+        if is_connected {
+            tokio::spawn(conn.send_pings());
+        } else {
+            drop(conn);
+            within(status.wait_for(|it| it.connected.is_none())).await.expect("a status");
+        }
+        suspension::SIMULATED.set(suspension::SIMULATED.get() + 2 * TTL);
+        let now = tokio::time::Instant::now();
+        let is_over = |it: &ClientStatus| matches!(it.lease, Lease::Until(until) if until <= now);
+        within(status.wait_for(is_over)).await.expect("a status");
+    }
+}
+
 /// Fails if a resumed session begins with number 1 again, or if it asks to be forgotten although a
 /// request of its former client may still be under way.
 #[tokio::test]
