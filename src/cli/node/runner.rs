@@ -3,8 +3,9 @@
 //! The signals and the monitoring port outlast a server, so that the member can change its store
 //! without an exit.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -24,7 +25,7 @@ use crate::paxos::{NodeId, Slot, Wal};
 use crate::rsm::{Flip, Flipped};
 use crate::server::monitoring::{self, Monitor};
 use crate::server::transport::listener::listen;
-use crate::server::{self, Meter, Server};
+use crate::server::{self, Meter, Server, StartLog};
 use crate::services::poll::supervisor;
 use crate::services::table;
 use crate::storage::archive::DiskArchive;
@@ -61,6 +62,8 @@ pub(super) struct Runner<'a> {
     configuration: u32,
     pub(super) monitor: Monitor,
     reopen_log_file: Arc<Notify>,
+    /// The start of the process, or the time at which it has created its store.
+    began: Cell<Instant>,
 }
 
 /// An open store, and the options that depend on it.
@@ -141,7 +144,8 @@ impl<'a> Runner<'a> {
         }
         args.log_file.as_deref().map_or(Ok(()), check_log_file)?;
         let configuration = named.configuration()?;
-        Ok(Runner { own, args, configuration, monitor, reopen_log_file: Arc::default() })
+        let began = Cell::new(*crate::cli::PROCESS_START);
+        Ok(Runner { own, args, configuration, monitor, reopen_log_file: Arc::default(), began })
     }
 
     /// Opens the member's store. `made` is its open log, if this process has just created it.
@@ -151,7 +155,11 @@ impl<'a> Runner<'a> {
     ) -> Result<Storage<Store, DiskArchive>, node::Error<wal::Error>> {
         let Own { cluster, node, store, .. } = *self.own;
         match made {
-            Some(wal) => Storage::beside(store, wal),
+            Some(wal) => {
+                // The wait for the peers' permission to create a store is no part of its recovery.
+                self.began.set(Instant::now());
+                Storage::beside(store, wal)
+            }
             None => Storage::open_as(store, &cluster.identity(), node),
         }
     }
@@ -180,17 +188,6 @@ impl<'a> Runner<'a> {
         if let Some(line) = no_failover(cluster) {
             tracing::warn!(target: LOG_TARGET, "{line}");
         }
-        let recovery = storage.wal.recovery();
-        tracing::info!(
-            target: LOG_TARGET,
-            node = node.0,
-            records = recovery.records,
-            cut = recovery.cut,
-            bytes = recovery.bytes,
-            took_ms = recovery.took.as_millis() as u64,
-            version = %env!("CARGO_PKG_VERSION"),
-            "recovered"
-        );
         if cluster.witnesses().contains(&node) && self.args.log_file.is_some() {
             let line = "--log-file will stay empty because a witness does not execute commands";
             tracing::warn!(target: LOG_TARGET, "{line}");
@@ -262,6 +259,7 @@ impl<'a> Runner<'a> {
             .trace_texts(args.record_for_replay.then(|| texts::for_replay(service)))
             .meter(is_watched.then(|| self.monitor.meter.clone()))
             .listen(args.listen.clone())
+            .start_log(StartLog { began: self.began.get(), recovery: storage.wal.recovery() })
             .dns_timeout(DNS_TIMEOUT);
         match self.monitor.tls.clone() {
             Some(tls) => server.tls(Some(tls)),

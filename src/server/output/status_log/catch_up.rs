@@ -50,7 +50,10 @@ impl CatchUpLog {
         };
         let Some(summary) = self.observe(replica.fetched(), progress, Instant::now) else { return };
         let (slots, took_us) = (summary.slots(), summary.took.as_micros() as u64);
-        tracing::info!(target: LOG_TARGET, slots, took_us, "{}", summary.sentence());
+        // `tools::local::restart` reads this field.
+        let needed_snapshot = summary.snapshot_source.is_some();
+        let sentence = summary.sentence();
+        tracing::info!(target: LOG_TARGET, slots, took_us, needed_snapshot, "{sentence}");
     }
 
     /// Returns the summary of a catch-up that has just ended.
