@@ -2,6 +2,7 @@
 
 use crate::cluster::{ALL, Service};
 use crate::node::trace::annotation::{Description, Moderation, TextOf};
+use crate::paxos::Request;
 use crate::services::all::moderation::{Measure, NameChange, Who};
 use crate::services::all::topics;
 use crate::services::chat::Message;
@@ -119,6 +120,23 @@ fn of_lock(command: &[u8]) -> Option<String> {
         lock::Ask::Unlock { name, .. } => format!("unlock {}", short(&name)),
         lock::Ask::Break { name, .. } => format!("break {}", short(&name)),
         lock::Ask::Cancel => "a client stops waiting for a lock".to_owned(),
+    })
+}
+
+/// Names the client of a request to the lock service: its session, and its label if it sends one.
+pub(crate) fn lock_client(spec: &ServiceSpec, request: &Request) -> Option<String> {
+    let body = match spec.service {
+        _ if spec.name == ALL => {
+            service_tag::split_deadline(&request.body).1.strip_prefix(&[service_tag::LOCK])?
+        }
+        Service::Lock => &request.body[..],
+        Service::Chat | Service::Poll => return None,
+    };
+    Some(match lock::Ask::decode(body)? {
+        lock::Ask::Lock { label, .. } if !label.is_empty() => {
+            format!("session {} ({})", request.client, short(&label))
+        }
+        _ => format!("session {}", request.client),
     })
 }
 

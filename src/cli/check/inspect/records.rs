@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::{describe, service_of};
-use crate::apps::replay::show;
+use super::service_of;
+use crate::apps::replay::{show, texts};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths;
 use crate::node;
@@ -122,6 +122,15 @@ fn lines_of(record: &Record, service: &ServiceSpec) -> Vec<Line> {
     }
 }
 
+/// Describes a command. Unlike a chat message, a lock command does not name its client by itself.
+fn describe(command: &Command, service: &ServiceSpec) -> String {
+    let text = super::describe(command, service);
+    match command.request().and_then(|request| texts::lock_client(service, request)) {
+        Some(client) => format!("{text}, by {client}"),
+        None => text,
+    }
+}
+
 fn slot_line(kind: &str, ballot: Option<Ballot>, slot: Slot, command: String) -> Line {
     let head = ballot.map_or_else(|| kind.to_owned(), |ballot| format!("{kind} {ballot}"));
     Line {
@@ -155,7 +164,9 @@ mod tests {
     use super::*;
     use crate::paxos::{AcceptorState, PValue, Request, Run, testing};
     use crate::services::chat::Message;
+    use crate::services::lock::{Ask, Mode, ServiceMessage};
     use crate::services::table;
+    use crate::wire::service_tag;
 
     fn printed(json: bool) -> String {
         let said = |text: &'static str| {
@@ -205,6 +216,24 @@ mod tests {
             "-- commit",
         ];
         assert_eq!(Vec::from_iter(printed(false).lines()), expected);
+    }
+
+    /// Fails if a lock command lacks its client in one of the services, or if a label can break its
+    /// line.
+    #[test]
+    fn a_lock_command_names_its_client() {
+        let lock = Ask::Lock { names: vec!["x".into()], label: "ann\n".into(), mode: Mode::Now };
+        let unlock = Ask::Unlock { name: "x".into(), token: None, session: None };
+        for (ask, expected) in [
+            (lock, r"lock x, by session 000000ab (ann\u{a})"),
+            (unlock, "unlock x, by session 000000ab"),
+        ] {
+            for (service, tag) in [("lock", &[][..]), ("all", &[service_tag::LOCK])] {
+                let request = Request::sample(0xab << 96, 1, [tag, &ask.encode()].concat());
+                let command = Command::Request(request);
+                assert_eq!(describe(&command, table::named(service).expect(service)), expected);
+            }
+        }
     }
 
     /// Fails if a field is renamed, or if the end of a commit gets an object of its own.
