@@ -17,6 +17,7 @@ use super::overview::{Ending, Finding, Overview, When};
 use super::recorder::{DOWN, Recorder};
 use super::trace_file::{Event, TraceFile};
 use super::traces::Error;
+use super::transcript::Transcript;
 use super::{narration, texts};
 use crate::node::trace::annotation::{Annotation, Details, Value};
 use crate::node::trace::{Line, Sent, Written};
@@ -39,6 +40,7 @@ pub(super) struct Run {
     pub(super) steps: ShownSteps,
     pub(super) overview: Overview,
     pub(super) outcome: Vec<Finding>,
+    pub(super) transcript: Option<Transcript>,
 }
 
 struct Merge {
@@ -74,7 +76,12 @@ struct Process {
     exit_us: Option<u64>,
 }
 
-pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error> {
+/// Merges a run, and adds its events to the transcript, if there is one.
+pub(super) fn run(
+    traces: Vec<TraceFile>,
+    journal: Journal,
+    transcript: Option<Transcript>,
+) -> Result<Run, Error> {
     let (hidden, mut traces) = HiddenTexts::find(traces)?;
     let roles = initial_roles(&traces)?;
     let times = traces.iter().map(|trace| trace.us).chain(journal.steps.first().map(|it| it.us));
@@ -99,6 +106,7 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
         script_line: None,
         processes: BTreeMap::new(),
     };
+    *merge.recorder.transcript() = transcript;
     loop {
         let open = (0..traces.len()).filter(|at| traces[*at].next.is_some());
         let next = open.min_by_key(|at| traces[*at].us);
@@ -120,7 +128,8 @@ pub(super) fn run(traces: Vec<TraceFile>, journal: Journal) -> Result<Run, Error
         ignoring_fsync: recorder.with_disk_fault(DiskFault::IgnoresFsync),
         failed_nodes,
     });
-    Ok(Run { begin_us, steps: folding.finish(), overview, outcome })
+    let transcript = recorder.transcript().take();
+    Ok(Run { begin_us, steps: folding.finish(), overview, outcome, transcript })
 }
 
 fn initial_roles(traces: &[TraceFile]) -> Result<Vec<&'static str>, Error> {

@@ -22,6 +22,7 @@ use super::moment::{DiskFault, Moment, Sent, State, What};
 use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
 use super::traced_disk::{TracedDisk, is_narrated};
+use super::transcript::Transcript;
 use crate::node::trace::annotation::{Details, Value};
 use crate::node::trace::{self, Line, Started, Written};
 use crate::paxos::{NodeId, Slot};
@@ -102,6 +103,11 @@ impl Recorder {
             arrow_ends: Vec::new(),
             steps: Steps::default(),
         }
+    }
+
+    /// Returns the place of the transcript. If it has one, the recorder adds each event to it.
+    pub(super) fn transcript(&mut self) -> &mut Option<Transcript> {
+        &mut self.steps.transcript
     }
 
     /// Records a line of a node's trace, with its time in microseconds and its annotated details.
@@ -232,6 +238,7 @@ impl Recorder {
             known.turn = known.turn.filter(|turn| !turn.is_synced);
             known.repetitions.clear();
             let t = self.begin_turn(us, node);
+            self.steps.transcribe(node, &Action::Writes(vec![written.clone()]));
             if matches!(written, Written::Imported { .. }) {
                 self.node(node).is_wiped = false;
                 self.show_role(t, node);

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::actions::{self, Action};
 use super::moment::{Moment, State, What};
 use super::narration;
+use super::transcript::Transcript;
 use crate::paxos::{NodeId, Slot};
 
 /// The maximum time between the events of a step, in microseconds.
@@ -24,6 +25,8 @@ pub(super) struct Steps {
     /// The step of the last frame.
     framed: Option<u64>,
     begin_us: Option<u64>,
+    /// Also receives each event, if the run is wanted as text.
+    pub(super) transcript: Option<Transcript>,
 }
 
 #[derive(Debug)]
@@ -49,6 +52,7 @@ impl Steps {
 
     /// Begins a step, and returns its number.
     pub(super) fn begin(&mut self, us: u64, frame: Option<Vec<State>>) -> u64 {
+        self.set_time(us);
         self.last += 1;
         let (t, begin_us) = (self.last, *self.begin_us.get_or_insert(us));
         if frame.is_some() {
@@ -64,6 +68,7 @@ impl Steps {
 
     /// Returns the newest step if this node can act in it at this time.
     pub(super) fn join(&mut self, us: u64, node: NodeId) -> Option<u64> {
+        self.set_time(us);
         let step = self.open.back_mut()?;
         let has_acted = step.actions.iter().any(|(known, _)| *known == node);
         if has_acted || !step.events.is_empty() || us > step.begin_us + STEP_US {
@@ -76,6 +81,7 @@ impl Steps {
     /// Extends step `t` to the time `us`. Returns `false` if the step is no longer open, or if a
     /// command or a death has followed it, which may be the cause of what happens now.
     pub(super) fn go_on(&mut self, t: u64, us: u64) -> bool {
+        self.set_time(us);
         if self.open.iter().any(|step| step.t > t && !step.events.is_empty()) {
             return false;
         }
@@ -105,6 +111,10 @@ impl Steps {
 
     /// Adds an action of a node to a step.
     pub(super) fn act(&mut self, t: u64, node: NodeId, action: Action) {
+        // The recorder collects the writes of a step, and so reports them too late for the text.
+        if !matches!(action, Action::Writes(_)) {
+            self.transcribe(node, &action);
+        }
         let Some(step) = self.find(t) else { return };
         match step.actions.iter_mut().find(|(known, _)| *known == node) {
             Some((_, known)) => actions::add(known, action),
@@ -112,8 +122,18 @@ impl Steps {
         }
     }
 
+    /// Adds an action only to the transcript.
+    pub(super) fn transcribe(&mut self, node: NodeId, action: &Action) {
+        if let Some(transcript) = &mut self.transcript {
+            transcript.add_action(node, action);
+        }
+    }
+
     /// Adds a sentence to the newest step.
     pub(super) fn add_sentence(&mut self, sentence: String) {
+        if let Some(transcript) = &mut self.transcript {
+            transcript.add_sentence(&sentence);
+        }
         if let Some(step) = self.open.back_mut() {
             step.events.push(sentence);
         }
@@ -133,6 +153,12 @@ impl Steps {
     pub(super) fn drop_all(&mut self) {
         self.open.clear();
         self.framed = None;
+    }
+
+    fn set_time(&mut self, us: u64) {
+        if let Some(transcript) = &mut self.transcript {
+            transcript.now_us = us;
+        }
     }
 
     fn find(&mut self, t: u64) -> Option<&mut Step> {

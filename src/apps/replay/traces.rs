@@ -11,6 +11,7 @@ use super::merge::{self, Run};
 use super::narration;
 use super::overview::Finding;
 use super::trace_file::TraceFile;
+use super::transcript::Transcript;
 use crate::text;
 use crate::tools::local::journal::{Journal, Trace};
 
@@ -41,16 +42,9 @@ pub enum Error {
 ///
 /// Fails if a file is unreadable or not a trace with times, or if two files are from one node.
 pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
-    let mut traces = Vec::new();
-    for path in paths {
-        let file = File::open(path).map_err(|error| Error::Io { path: path.clone(), error })?;
-        let why = "not a trace, or its startup record is missing; to record a trace, run a node \
-                   with --trace FILE";
-        let empty = || Error::Wrong { path: path.clone(), why: why.to_owned() };
-        traces.push(TraceFile::new(path, file)?.ok_or_else(empty)?);
-    }
+    let traces = open(paths)?;
     let names = narration::nodes(&traces.iter().map(|trace| trace.node).collect::<Vec<_>>());
-    let run = merge::run(traces, Journal::default())?;
+    let run = merge::run(traces, Journal::default(), None)?;
     let begin = text::date(Duration::from_micros(run.begin_us));
     let first = run.steps.recording.first();
     let part = if first > 1 { " Only the end of the run is shown." } else { "" };
@@ -65,6 +59,24 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     Ok(format!("{head}{comment}\n{}", run.steps.recording.lines()))
 }
 
+/// Like [`lines`], but returns the sentences of the run as text.
+pub(crate) fn transcript(paths: &[PathBuf]) -> Result<String, Error> {
+    let run = merge::run(open(paths)?, Journal::default(), Some(Transcript::default()))?;
+    Ok(run.transcript.unwrap_or_default().text)
+}
+
+fn open(paths: &[PathBuf]) -> Result<Vec<TraceFile>, Error> {
+    let mut traces = Vec::new();
+    for path in paths {
+        let file = File::open(path).map_err(|error| Error::Io { path: path.clone(), error })?;
+        let why = "not a trace, or its startup record is missing; to record a trace, run a node \
+                   with --trace FILE";
+        let empty = || Error::Wrong { path: path.clone(), why: why.to_owned() };
+        traces.push(TraceFile::new(path, file)?.ok_or_else(empty)?);
+    }
+    Ok(traces)
+}
+
 /// Like [`lines`], for a run with `--replay`.
 pub(crate) fn lines_of_run(title: &str, mut journal: Journal) -> Result<String, Error> {
     let mut traces = Vec::new();
@@ -72,7 +84,7 @@ pub(crate) fn lines_of_run(title: &str, mut journal: Journal) -> Result<String, 
         // The trace is empty if the run ended before this node had started.
         traces.extend(TraceFile::new(&path, file)?);
     }
-    let run = merge::run(traces, journal)?;
+    let run = merge::run(traces, journal, None)?;
     Ok(head(title, &run, &run.outcome) + &run.steps.recording.lines())
 }
 

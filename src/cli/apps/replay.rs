@@ -45,7 +45,8 @@ const OUTPUT_BYTES_MAX: usize = 200;
 ///
 /// With --trace, the page replays a real cluster from the files written by
 /// `indelible node --trace FILE`. Pass one file per member. For a cluster on this machine, the
-/// --replay flag of `master`, `grade` and `local` is simpler and shows more.
+/// --replay flag of `master`, `grade` and `local` is simpler and shows more. Add --text to
+/// get the page's sentences as text, one per line, with the time and the node.
 ///
 /// With --scene, the page plays your own script, written in the same language as the built-in
 /// scenes. Add --text to get a transcript instead of a page.
@@ -53,12 +54,14 @@ const OUTPUT_BYTES_MAX: usize = 200;
 /// `replay` writes the page to standard output, or to the file specified by --to. Open the file in
 /// a browser; it needs no server or network access.
 #[derive(clap::Args)]
+#[command(group(clap::ArgGroup::new("text_source").args(["scene", "trace"])))]
 #[command(after_long_help = "\
 Examples:
   indelible replay > book.html
   indelible replay --to book.html
   indelible replay --seed 12 --nodes 3 > run.html
   indelible replay --trace 0.trace 1.trace 2.trace > run.html
+  indelible replay --trace 0.trace 1.trace 2.trace --text | grep 'Node 1'
   indelible replay --scene mine > mine.html
   indelible replay --scene mine --text")]
 pub(crate) struct ReplayArgs {
@@ -77,9 +80,8 @@ pub(crate) struct ReplayArgs {
     /// commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
-    /// With --scene, print a transcript of each message and disk write instead of a web page
-    #[arg(long, env = "INDELIBLE_REPLAY_TEXT", requires = "scene")]
-    #[arg(conflicts_with_all = ["seed", "trace"])]
+    /// With --scene or --trace, print each message and disk write as text instead of a web page
+    #[arg(long, env = "INDELIBLE_REPLAY_TEXT", requires = "text_source", conflicts_with = "seed")]
     text: bool,
     /// Write the output to this file instead of standard output. An existing file is overwritten
     /// only if it is a replay page
@@ -251,6 +253,9 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
 fn output(args: &ReplayArgs) -> Result<String, Failure> {
     if let Some(scene) = &args.scene {
         return play_script(scene, args.text);
+    }
+    if args.text {
+        return traces::transcript(&args.trace).map_err(of_traces);
     }
     let internal = |error| Failure::new(Status::Internal, error);
     let lines = match args.seed {

@@ -108,6 +108,10 @@ pub(crate) struct LocalArgs {
     /// uses disk space in DIR until the run ends
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
+    /// Append a trace of each member to DIR/node-N.trace, for `indelible audit --trace` and
+    /// `indelible replay --trace`. Tracing slows the nodes down, and the files grow with each write
+    #[arg(long, env = "INDELIBLE_LOCAL_TRACE", conflicts_with = "replay")]
+    trace: bool,
     #[command(flatten)]
     commit: CommitArgs,
     #[command(flatten)]
@@ -306,7 +310,8 @@ fn instructions(args: &LocalArgs, cluster: &Cluster, file: &Path, gateway: &Gate
     let mut lines = vec![format!("In another terminal, run: {client}")];
     lines.extend(gateway.lines());
     // Gateway flags (such as the tokens) and node flags are not saved: users must repeat them.
-    let has_flags = args.restart_delay.is_some() || args.shared_flags().next().is_some();
+    let has_flags =
+        args.trace || args.restart_delay.is_some() || args.shared_flags().next().is_some();
     let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),
         false => format!("`{program} local {}`", quote_os(&args.dir)),
@@ -412,6 +417,12 @@ impl LocalArgs {
     fn flags_of(&self, cluster: &Cluster, id: u16) -> Result<Vec<OsString>, Failure> {
         let http = self.http_of(id)?.map(|address| ["--http".to_owned(), address]);
         let words = http.into_iter().flatten().chain(self.shared_flags()).map(OsString::from);
+        // A killed node must not lose the end of its trace.
+        let trace = self.trace.then(|| {
+            let file = store(&self.dir, id).with_added_extension("trace");
+            [path_flag("--trace=", &file), "--trace-at-once".into()]
+        });
+        let words = words.chain(trace.into_iter().flatten());
         Ok(words.chain(revival::flags(self, cluster, NodeId(id))).collect())
     }
 
