@@ -2,9 +2,13 @@
 //!
 //! The assignment's scripts contain stray lines, and allow no extra output. A script with only the
 //! assignment's commands therefore runs without its invalid lines. In an experiment, a skipped line
-//! could turn the result into its opposite, so any invalid line ends the run.
+//! could turn the result into its opposite, so any invalid line ends the run. On a terminal, no
+//! line does, because the user sees the report and can correct the line.
 
-use super::parse::{CLIENTS_MAX, Command, Experiment, SKIP_MAX, first_word, is_number, words};
+use super::parse::{
+    CLIENTS_MAX, Command, Experiment, SKIP_MAX, before_comment, first_word, has_digit, is_number,
+    words,
+};
 use crate::cluster::MEMBERS_MAX;
 use crate::text::terminal::harmless;
 use crate::tools::local::driven::TEXT_BYTES_MAX;
@@ -57,6 +61,7 @@ pub(crate) struct Checker {
     /// The numbers of servers and clients, after the first valid `start`.
     started: Option<(usize, usize)>,
     tracks_disks: bool,
+    is_interactive: bool,
     /// Whether the script has used a command for experiments.
     is_experiment: bool,
     /// The number and the rejection of the first ignored line, in case such a command follows.
@@ -64,8 +69,16 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
+    pub(super) fn new(is_interactive: bool) -> Checker {
+        Checker { is_interactive, ..Checker::default() }
+    }
+
     /// Checks the line with this number. Blank lines and comments are no problem.
     pub(crate) fn check(&mut self, number: usize, line: &[u8]) -> Option<Problem> {
+        if self.is_interactive {
+            let report = report(line, &self.reason(line)?);
+            return Some(Problem { line: number, report, is_fatal: false });
+        }
         self.is_experiment |= intended_experiment(line).is_some();
         if let Some(reason) = self.reason(line) {
             let rejection = rejection(line, &reason);
@@ -95,7 +108,9 @@ impl Checker {
     }
 
     fn reason(&mut self, line: &[u8]) -> Option<String> {
-        let Some(command) = Command::parse(line) else { return syntax_error(line) };
+        let Some(command) = Command::parse(line) else {
+            return syntax_error(line, self.is_interactive);
+        };
         let missing = |kind: &str, index: usize, count: usize| {
             (index >= count).then(|| match count {
                 0 => format!("there is no {kind} {index}; the script started no {kind}s"),
@@ -104,7 +119,7 @@ impl Checker {
         };
         match (self.started, command) {
             (_, Command::Start { nodes, .. }) if usize::from(nodes) > MEMBERS_MAX => {
-                syntax_error(line)
+                syntax_error(line, self.is_interactive)
             }
             (None, Command::Start { nodes, clients }) => {
                 self.started = Some((nodes.into(), clients));
@@ -184,9 +199,20 @@ fn is_never_ignored(line: &[u8]) -> bool {
                 Some(Command::Start { nodes, .. }) if usize::from(nodes) <= MEMBERS_MAX);
             has_two_numbers && !is_within_limits
         }
-        b"crashServer" | b"restartServer" => has_two_numbers,
+        b"crashServer" | b"restartServer" => is_meant_as_list(line),
         _ => false,
     }
+}
+
+/// Returns whether the arguments of a line look like a list of servers, as in `1 7`, `1,2`, `1,` or
+/// `server 1`. A single invalid argument, such as `1x`, does not.
+fn is_meant_as_list(line: &[u8]) -> bool {
+    let is_list = |word: &[u8]| {
+        let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|it| !it.is_empty());
+        numbers.count() > 1 || (has_digit(word) && word.contains(&b','))
+    };
+    let mut arguments = before_comment(line).skip(1);
+    arguments.next().is_some_and(is_list) || arguments.any(has_digit)
 }
 
 /// Formats the message that `line` is ignored for `reason`.
@@ -207,7 +233,7 @@ fn quote(line: &[u8]) -> String {
 }
 
 /// Explains why a line is not a valid command.
-fn syntax_error(line: &[u8]) -> Option<String> {
+fn syntax_error(line: &[u8], is_interactive: bool) -> Option<String> {
     let word = first_word(line);
     if word.is_empty() || word.starts_with(b"#") {
         return None;
@@ -216,6 +242,7 @@ fn syntax_error(line: &[u8]) -> Option<String> {
     let known = commands.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     let known = known.or_else(|| intended_experiment(line));
     Some(match known {
+        None if is_interactive => "unknown command; `help` lists the commands".to_owned(),
         None => "unknown command; see docs/master.md".to_owned(),
         Some((name, _)) if word != name.as_bytes() => {
             format!("unknown command; did you mean `{name}`?")
@@ -225,7 +252,9 @@ fn syntax_error(line: &[u8]) -> Option<String> {
             let numbers = match *name {
                 "start" => format!("1 to {MEMBERS_MAX} servers and at most {CLIENTS_MAX} clients"),
                 "skipSlots" => format!("a number from 0 to {SKIP_MAX}"),
-                _ if arguments.ends_with("...") => "one or more non-negative integers".to_owned(),
+                _ if arguments.ends_with("...") => {
+                    "one or more non-negative integers, separated by spaces".to_owned()
+                }
                 _ => "a non-negative integer".to_owned(),
             };
             format!("expected `{name} {arguments}`, with {numbers}")
@@ -316,6 +345,14 @@ mod tests {
             ("start 3 1;start 99999999999999999999 1", "1 to 63 servers"),
             ("start 3 1;crashServer 1 3", "there is no server 3"),
             ("start 3 1;restartServer 99999 1", "expected `restartServer SERVER...`"),
+            ("start 3 1;crashServer 1, 2", "separated by spaces"),
+            ("start 3 1;crashServer 1,2", "separated by spaces"),
+            ("start 3 1;crashServer 1,", "separated by spaces"),
+            ("start 3 1;crashServer 0 1,2", "separated by spaces"),
+            ("start 3 1;crashServer 0-2", "separated by spaces"),
+            ("start 3 1;crashServer server 1", "separated by spaces"),
+            ("start 3 1;crashServer 1 after 2 seconds", "separated by spaces"),
+            ("start 3 1;restartServer 0 and 1", "separated by spaces"),
         ];
         for (script, reason) in cases {
             let (at, Problem { line, report, .. }) = failure(script).expect(script);
@@ -333,11 +370,23 @@ mod tests {
         assert!(problem.report.starts_with("cannot execute \"hello\""), "{problem:?}");
     }
 
+    /// Fails if a typed line ends the run, or if a valid line is blamed for an earlier one.
+    #[test]
+    fn no_typed_line_ends_the_run() {
+        let mut checker = Checker::new(true);
+        let lines =
+            ["start 0 1", "start 3 1", "hello", "partition 0", "crashServer 1,2", "partion"];
+        let is_fatal = lines.map(|line| checker.check(1, line.as_bytes()).map(|it| it.is_fatal));
+        assert_eq!(is_fatal, [Some(false), None, Some(false), None, Some(false), Some(false)]);
+        assert!(!checker.must_reject(1, "the line is too long"));
+    }
+
     /// Fails if a stray line ends a script that has only the assignment's commands.
     #[test]
     fn the_assignments_scripts_may_have_stray_lines() {
         let script = "start;start 3;start -1 1;start 63 1000;start 3 1;printLog 0;print 0;?;\
-                      crashServer 63;crashServer 1 and 63;crashserver 0;restart 0;crash 0;\
+                      crashServer 63;crashServer 1 # and 2;crashserver 0;restart 0;crash 0;\
+                      crashServer 1x;crashServer -1;crashServer 1 now, please;crashServer 63 now;\
                       skipSlots 4097;#partition 0;sendMessage 0 partition;start client 0";
         assert_eq!(failure(script), None);
     }

@@ -43,10 +43,34 @@ use room::{Awaited, Outcome, Room};
 /// The time after which the master reports what a line is waiting for.
 const WAIT_REPORT_DELAY: Duration = Duration::from_secs(10);
 
+/// The list of commands, for `--help` and for the command `help`.
+pub(crate) const HELP: &str = "\
+Commands:
+  start N C             start N servers and C clients, numbered from 0, and wait until ready
+  sendMessage I text..  client I sends the text
+  crashServer I..       kill these servers at once (SIGKILL)
+  restartServer I..     restart these servers with their existing data, one after the other
+  allClear              wait until every message that can be decided has been delivered
+  timeBombLeader N      make the leader crash after it sends N more Prepare or Accept messages
+  skipSlots N           make the leader leave the next N slots empty
+  printChatLog I        print the messages that client I has received
+
+Commands for experiments:
+  partition I..         split the servers into two sides, these and the others; clients reach both
+  healPartition         reconnect all servers
+  printText text..      print the text
+  printDisk I           print the messages on the disk of the crashed server I, voted or decided
+  crashClient I         kill client I
+  restartClient I       start client I with an empty memory
+  trackDisks            before `start`: enable the next three commands (needs seccomp, Linux 5.5)
+  stallDisk I..         make these servers' fsync calls hang
+  ignoreFsync I..       make these servers' fsync calls succeed without storing anything
+  cutPower I..          kill these servers at once, and discard what they have not fsynced";
+
 /// The options of a master.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The parent directory of the run's folder. If it is not writable, a temporary one is used.
+    /// The parent directory of the run's folder.
     pub data: PathBuf,
     /// Whether to keep the folder with its stores and logs.
     pub keep: bool,
@@ -85,11 +109,12 @@ pub(crate) async fn run(
     let mut master = Master {
         options,
         script_name: script.name,
-        is_verbose,
+        is_verbose: is_verbose || script.is_interactive,
+        is_interactive: script.is_interactive,
         disks: None,
         room: None,
         awaited: watch::Sender::new(Awaited::Cluster("the servers to start")),
-        checker: ignored::Checker::default(),
+        checker: ignored::Checker::new(script.is_interactive),
         recorder: journal.map(Recorder::new),
     };
     let executing = async {
@@ -122,6 +147,8 @@ struct Master<'a> {
     options: &'a Options,
     script_name: String,
     is_verbose: bool,
+    /// Whether a person types the commands. A line that cannot be executed then never ends the run.
+    is_interactive: bool,
     /// The disks of `trackDisks`, until `start` passes them to the room.
     disks: Option<Disks>,
     /// The cluster, after the first valid `start`.
@@ -141,6 +168,9 @@ impl Master<'_> {
                 recorder.begin_line(number);
             }
             match line {
+                Ok(line) if self.is_interactive && parse::first_word(&line) == b"help" => {
+                    streams::print(format!("{HELP}\n").as_bytes()).map_err(Error::Output)?;
+                }
                 Ok(line) => self.execute_and_report(number, &line).await?,
                 Err(ReadError::Line(Unreadable { line, cause: cause @ Cause::TooLong(_) })) => {
                     if self.checker.must_reject(line, &cause.to_string()) {
@@ -197,10 +227,13 @@ impl Master<'_> {
                 node.0
             ));
         }
-        done.map_err(|error| match error {
-            Error::Stuck(reason) => self.rejection(number, &ignored::rejection(line, &reason)),
-            error => error,
-        })
+        let Err(Error::Stuck(reason)) = done else { return done };
+        let rejection = ignored::rejection(line, &reason);
+        if !self.is_interactive {
+            return Err(self.rejection(number, &rejection));
+        }
+        report(rejection);
+        Ok(())
     }
 
     fn rejection(&self, line: usize, report: &str) -> Error {
@@ -215,7 +248,7 @@ impl Master<'_> {
         match (&mut self.room, &command) {
             (Some(room), Some(command)) if problem.is_none() => room.prepare(command).await?,
             // A zero byte here means a binary file. Only messages may hold zero bytes.
-            (None, None) if line.contains(&0) => {
+            (None, None) if line.contains(&0) && !self.is_interactive => {
                 return Err(no_text(
                     &self.script_name,
                     Unreadable { line: number, cause: Cause::Zero },
@@ -236,7 +269,9 @@ impl Master<'_> {
         {
             let (report, is_fatal) = match self.apply(command).await? {
                 Outcome::Ignored(reason) => (ignored::report(line, reason), false),
-                Outcome::Impossible(reason) => (ignored::rejection(line, &reason), true),
+                Outcome::Impossible(reason) => {
+                    (ignored::rejection(line, &reason), !self.is_interactive)
+                }
                 Outcome::Done | Outcome::Ordered(_) | Outcome::Printed(_) => return Ok(()),
             };
             problem = Some(Problem { line: number, report, is_fatal });

@@ -145,6 +145,15 @@ pub(super) fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::repeat_with(move || rest.word()).take_while(|word| !word.is_empty())
 }
 
+/// Iterates over the words of a line that precede a comment.
+pub(super) fn before_comment(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    words(line).take_while(|word| !word.starts_with(b"#"))
+}
+
+pub(super) fn has_digit(word: &[u8]) -> bool {
+    word.iter().any(u8::is_ascii_digit)
+}
+
 /// Returns whether a word consists of digits, however large its value is.
 pub(super) fn is_number(word: &[u8]) -> bool {
     !word.is_empty() && word.iter().all(u8::is_ascii_digit)
@@ -185,13 +194,15 @@ impl<'l> Words<'l> {
         std::str::from_utf8(word).ok().filter(|_| is_number(word))?.parse().ok()
     }
 
-    /// Takes at least one node ID, up to the first word that is not a number.
+    /// Takes at least one node ID, up to the first word that is not a number. The later words must
+    /// contain no digit, because the author may have meant it as a further node.
     fn leading_nodes(&mut self) -> Option<Vec<NodeId>> {
         let mut nodes = Vec::new();
         while is_number(first_word(self.0)) {
             nodes.push(NodeId(self.number()?.try_into().ok()?));
         }
-        (!nodes.is_empty()).then_some(nodes)
+        let has_later_digit = before_comment(self.0).any(has_digit);
+        (!nodes.is_empty() && !has_later_digit).then_some(nodes)
     }
 
     /// Takes all words up to the end of the line or a comment. Each must be a number.
@@ -227,7 +238,7 @@ mod tests {
             (b"start 5 3", Command::Start { nodes: 5, clients: 3 }),
             (b"start 1 0", Command::Start { nodes: 1, clients: 0 }),
             (b"crashServer 4", Command::Crash(vec![NodeId(4)])),
-            (b"crashServer 2 1 but not 0", Command::Crash(vec![NodeId(2), NodeId(1)])),
+            (b"crashServer 2 1 now # not 0", Command::Crash(vec![NodeId(2), NodeId(1)])),
             (b"restartServer 0", Command::Restart(vec![NodeId(0)])),
             (b"allClear", Command::AllClear),
             (b"timeBombLeader 0", Command::Bomb(0)),

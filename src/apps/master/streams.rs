@@ -1,7 +1,7 @@
 //! The master's standard streams: reads commands, prints, and detects closed output.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Duration;
@@ -30,17 +30,24 @@ pub(crate) struct Script {
     /// The name for messages.
     pub(super) name: String,
     pub(super) input: Box<dyn Read + Send>,
+    /// Whether the input is a terminal.
+    pub(super) is_interactive: bool,
 }
 
 impl Script {
     pub(crate) fn stdin() -> Script {
-        Script { name: "standard input".to_owned(), input: Box::new(WaitingInput(io::stdin())) }
+        Script::new("standard input".to_owned(), io::stdin())
     }
 
     /// Opens a file or a pipe.
     pub(crate) fn open(path: &Path) -> io::Result<Script> {
         let name = harmless(path.as_os_str().as_encoded_bytes());
-        Ok(Script { name, input: Box::new(WaitingInput(File::open(path)?)) })
+        Ok(Script::new(name, File::open(path)?))
+    }
+
+    fn new(name: String, input: impl Read + AsFd + Send + 'static) -> Script {
+        let is_interactive = input.as_fd().is_terminal();
+        Script { name, input: Box::new(WaitingInput(input)), is_interactive }
     }
 }
 
