@@ -95,15 +95,7 @@ pub(crate) async fn restart(
     node: NodeId,
     end: Slot,
 ) -> Outcome<Duration> {
-    let started = Instant::now();
-    cluster.start(node)?;
-    while cluster.status(node).await.is_none_or(|status| status.applied < end) {
-        if !cluster.is_alive(node) || started.elapsed() > TIMEOUT {
-            return Err(format!("node {node} does not come back:\n{}", cluster.log(node)).into());
-        }
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    Ok(started.elapsed())
+    Ok(cluster.restart_timed(&[node], end, TIMEOUT).await?[0].caught_up)
 }
 
 /// Returns a node of three that does not lead.

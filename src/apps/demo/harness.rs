@@ -7,21 +7,18 @@
 //! Each step waits for a condition, and times are only printed. A busy machine therefore slows a
 //! demo down, but does not change its verdict.
 
-use std::ffi::OsStr;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
-use super::{Error, program, refuted};
+use super::{Error, refuted};
 use crate::apps::master::counted;
 use crate::paxos::{NodeId, Slot};
 use crate::storage::wal::CommitMode;
 use crate::tools::load::storm::{Acknowledgement, Storm};
+use crate::tools::local::LocalCluster;
 use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::process::path_flag;
-use crate::tools::local::{LocalCluster, Pause};
+use crate::tools::local::restart::Restart;
 use crate::wire::drop::Loss;
 
 /// Maximum wait for a cluster to start, or to recover from a fault.
@@ -34,7 +31,6 @@ pub(super) struct DemoHarness<'o> {
     pub(super) cluster: LocalCluster,
     pub(super) storm: Storm,
     pub(super) out: &'o mut dyn Write,
-    program: PathBuf,
     /// The leader that the narration has named last.
     announced_leader: Option<NodeId>,
 }
@@ -44,7 +40,6 @@ impl<'o> DemoHarness<'o> {
     /// client drops the share `loss` of its outgoing messages.
     pub(super) async fn open(
         mut cluster: LocalCluster,
-        program: &Path,
         mut flags: Vec<String>,
         loss: Loss,
         out: &'o mut dyn Write,
@@ -58,8 +53,7 @@ impl<'o> DemoHarness<'o> {
         }
         cluster.ready(WAIT_TIMEOUT).await?;
         let storm = Storm::lossy(cluster.cluster(), CLIENTS, loss);
-        let program = program.to_owned();
-        let mut harness = DemoHarness { cluster, storm, out, program, announced_leader: None };
+        let mut harness = DemoHarness { cluster, storm, out, announced_leader: None };
         harness.wait_for_progress().await?;
         Ok(harness)
     }
@@ -99,15 +93,13 @@ impl<'o> DemoHarness<'o> {
 
     /// Restarts replicas, and prints what they recovered and what they had to get from their peers.
     pub(super) async fn restart(&mut self, victims: &[NodeId]) -> Result<(), Error> {
-        // A running replica cannot tell what it has recovered from what it has fetched since.
-        let stored = victims.iter().map(|node| self.stored_slots(*node));
-        let stored = stored.collect::<Result<Vec<_>, _>>()?;
         writeln!(self.out, "  Restarting {}.", names(victims))?;
         let was_blocked = !self.cluster.has_majority();
         let end = self.acknowledged_end();
         let started = Instant::now();
-        let writes_resumed = self.restart_silently(victims).await?;
-        for (node, stored) in victims.iter().zip(stored) {
+        let (restarts, writes_resumed) = self.restart_under_load(victims).await?;
+        for restart in &restarts {
+            let stored = self.cluster.recovery_log(restart).await?.stored_slots;
             let from_peers = match end.0.saturating_sub(stored) {
                 0 => "was already up to date".to_owned(),
                 missed => format!("fetched {missed} more from its peers"),
@@ -115,7 +107,7 @@ impl<'o> DemoHarness<'o> {
             writeln!(
                 self.out,
                 "  Node {} recovered {} from its write-ahead log and {from_peers}.",
-                node.0,
+                restart.node.0,
                 counted(stored, "slot")
             )?;
         }
@@ -130,31 +122,19 @@ impl<'o> DemoHarness<'o> {
     /// Restarts replicas, and waits until they have caught up. Returns the time at which the first
     /// message sent after the restart was acknowledged.
     pub(super) async fn restart_silently(&mut self, victims: &[NodeId]) -> Result<Instant, Error> {
-        let end = self.acknowledged_end();
-        for victim in victims {
-            self.cluster.start(*victim)?;
-        }
-        // A replica that cannot start must be reported with its cause, and not as a stall.
-        for victim in victims {
-            self.cluster.answers(*victim, WAIT_TIMEOUT).await?;
-        }
-        self.wait_for_progress().await?;
-        let writes_resumed = Instant::now();
-        for victim in victims {
-            self.wait_for_catch_up(*victim, end).await?;
-        }
-        Ok(writes_resumed)
+        Ok(self.restart_under_load(victims).await?.1)
     }
 
-    /// Returns the number of slots in the store of a dead replica: decided ones, and votes.
-    fn stored_slots(&self, node: NodeId) -> Result<u64, Error> {
-        let store = self.cluster.store(node);
-        let args = [OsStr::new("inspect"), store.as_os_str(), OsStr::new("--json")];
-        let output = program::run(&self.program, self.cluster.folder(), args)?;
-        let facts: Value =
-            serde_json::from_str(&output.success("inspect")?).map_err(io::Error::other)?;
-        let votes = facts["accepted"].as_array().map_or(0, Vec::len);
-        Ok(facts["decided"].as_u64().unwrap_or_default() + votes as u64)
+    async fn restart_under_load(
+        &mut self,
+        victims: &[NodeId],
+    ) -> Result<(Vec<Restart>, Instant), Error> {
+        let end = self.acknowledged_end();
+        let DemoHarness { cluster, storm, .. } = self;
+        tokio::try_join!(
+            async { Ok(cluster.restart_timed(victims, end, WAIT_TIMEOUT).await?) },
+            async { wait_for_progress(storm).await.map(|_| Instant::now()) },
+        )
     }
 
     /// Replaces a replica whose store is gone, and removes its executed log file.
@@ -186,8 +166,7 @@ impl<'o> DemoHarness<'o> {
 
     /// Waits until a message sent from now on is answered, and returns the time this took.
     pub(super) async fn wait_for_progress(&mut self) -> Result<Duration, Error> {
-        let stalled = || refuted(format!("no write succeeded within {WAIT_TIMEOUT:?}"));
-        self.storm.next(WAIT_TIMEOUT).await.ok_or_else(stalled)
+        wait_for_progress(&self.storm).await
     }
 
     /// Waits until `more` additional messages are acknowledged.
@@ -204,22 +183,6 @@ impl<'o> DemoHarness<'o> {
         Slot(self.storm.acknowledgements().iter().map(|it| it.slot + 1).max().unwrap_or(0))
     }
 
-    /// Waits until a replica has applied all slots below `end`.
-    pub(super) async fn wait_for_catch_up(&mut self, node: NodeId, end: Slot) -> Result<(), Error> {
-        let until = Instant::now() + WAIT_TIMEOUT;
-        let mut pause = Pause::default();
-        loop {
-            self.cluster.answers(node, WAIT_TIMEOUT).await?;
-            if self.cluster.status(node).await.is_some_and(|status| status.applied >= end) {
-                return Ok(());
-            }
-            if Instant::now() > until {
-                return Err(refuted(format!("node {} did not catch up with its peers", node.0)));
-            }
-            pause.wait().await;
-        }
-    }
-
     /// Stops the clients, and waits until all their messages are answered.
     pub(super) async fn end(
         self,
@@ -233,6 +196,11 @@ impl<'o> DemoHarness<'o> {
         })?;
         Ok((self.cluster, acknowledged, self.out))
     }
+}
+
+async fn wait_for_progress(storm: &Storm) -> Result<Duration, Error> {
+    let stalled = || refuted(format!("no write succeeded within {WAIT_TIMEOUT:?}"));
+    storm.next(WAIT_TIMEOUT).await.ok_or_else(stalled)
 }
 
 /// Waits until `holds` returns true. After [`WAIT_TIMEOUT`], fails with this text.
@@ -252,15 +220,8 @@ pub(super) async fn wait_until(
 
 /// Waits until a replica leads, and returns it.
 pub(super) async fn wait_for_leader(cluster: &mut LocalCluster) -> Result<NodeId, Error> {
-    let until = Instant::now() + WAIT_TIMEOUT;
-    let mut pause = Pause::default();
-    while Instant::now() < until {
-        if let Some(leader) = cluster.leader().await {
-            return Ok(leader);
-        }
-        pause.wait().await;
-    }
-    Err(refuted(format!("no leader was elected within {WAIT_TIMEOUT:?}")))
+    let leader = cluster.leader_within(WAIT_TIMEOUT).await;
+    leader.ok_or_else(|| refuted(format!("no leader was elected within {WAIT_TIMEOUT:?}")))
 }
 
 /// Returns all replicas, dead or alive.

@@ -40,8 +40,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
         out,
         "This demo shows recovery from process crashes. For power failures, see `demo power`."
     )?;
-    let mut harness =
-        DemoHarness::open(cluster, &common.program, Vec::new(), Loss::default(), out).await?;
+    let mut harness = DemoHarness::open(cluster, Vec::new(), Loss::default(), out).await?;
     kill_the_leader(&mut harness).await?;
     kill_a_majority(&mut harness).await?;
     kill_all(&mut harness).await?;

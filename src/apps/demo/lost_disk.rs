@@ -34,8 +34,7 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     let cluster = LocalCluster::format(options.local(NODES))?;
     print_introduction(out, NODES, options.commit)?;
     let flags = vec![damaged_disks::FLAG.to_owned()];
-    let mut harness =
-        DemoHarness::open(cluster, &options.program, flags, Loss::default(), out).await?;
+    let mut harness = DemoHarness::open(cluster, flags, Loss::default(), out).await?;
     writeln!(harness.out, "\nStep 1: corrupt every disk")?;
     damaged_disks::flip_bits(&mut harness, &options.program).await?;
     writeln!(harness.out, "\nStep 2: lose the leader's disk")?;
@@ -121,7 +120,8 @@ async fn restore_old_copy(harness: &mut DemoHarness<'_>, lost: NodeId) -> Result
     harness.restart(&[node]).await?;
     // The copy is outdated only after the node has voted again, and its peers have seen that.
     harness.wait_for_acks(MESSAGES_AFTER_COPY).await?;
-    harness.wait_for_catch_up(node, harness.acknowledged_end()).await?;
+    let end = harness.acknowledged_end();
+    harness.cluster.wait_for_catch_up(&[node], end, WAIT_TIMEOUT).await?;
     sleep(STEP_INTERVAL * 2).await;
     harness.kill(&[node], &format!("node {id} again")).await?;
     writeln!(harness.out, "  Restarting node {id} from the copy, which lacks its latest votes.")?;

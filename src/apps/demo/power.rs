@@ -10,7 +10,9 @@ use std::time::Duration;
 use super::harness::{DemoHarness, names, print_introduction, replicas, wait_until};
 use super::{Error, Options, final_check, program, refuted};
 use crate::apps::master::counted;
-use crate::paxos::NodeId;
+use crate::paxos::{AcceptorState, NodeId};
+use crate::storage::wal::Contents;
+use crate::text;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
 use crate::tools::local::power::{Disks, LostData};
@@ -86,7 +88,7 @@ impl PowerDemo<'_> {
 
     async fn start_cluster<'o>(&self, out: &'o mut dyn Write) -> Result<DemoHarness<'o>, Error> {
         let cluster = LocalCluster::format(self.options.local(NODES))?;
-        DemoHarness::open(cluster, &self.options.program, Vec::new(), Loss::default(), out).await
+        DemoHarness::open(cluster, Vec::new(), Loss::default(), out).await
     }
 
     /// Cuts the power to the victims, checks their disks, and restarts them.
@@ -102,8 +104,14 @@ impl PowerDemo<'_> {
         let in_flight = counted(harness.storm.unacknowledged(), "message");
         writeln!(harness.out, "  The power fails; {in_flight} in flight.")?;
         for victim in victims {
-            let lost = self.disks.roll_back(&harness.cluster.store(*victim))?;
-            writeln!(harness.out, "  Node {} lost {}.", victim.0, describe(&lost))?;
+            let store = harness.cluster.store(*victim);
+            // `check_victims` reports an unreadable store.
+            let read_log = || Some(Contents::read(&store).ok()?.state());
+            let before = read_log();
+            let lost = self.disks.roll_back(&store)?;
+            let records =
+                before.zip(read_log()).map(|(before, after)| lost_records(&before, &after));
+            writeln!(harness.out, "  Node {} lost {}.", victim.0, describe(&lost, records))?;
         }
         self.check_victims(harness, victims)?;
         harness.restart(victims).await
@@ -224,10 +232,70 @@ fn count_holders(stores: &[BTreeSet<String>], line: &str) -> usize {
     stores.iter().filter(|store| store.contains(line)).count()
 }
 
-fn describe(lost: &LostData) -> String {
+/// Names the promise, the votes and the fetched commands that only the first log contains.
+fn lost_records(before: &AcceptorState, after: &AcceptorState) -> Vec<String> {
+    let promise = before.promised().filter(|ballot| Some(*ballot) > after.promised());
+    let mut lost = Vec::from_iter(promise.map(|ballot| format!("promise of ballot {ballot}")));
+    let gone = before.votes(after.trimmed()).filter(|(slot, vote)| after.vote(*slot) != Some(vote));
+    let (voted, fetched): (Vec<_>, Vec<_>) = gone.partition(|(_, vote)| vote.ballot.is_some());
+    for (noun, gone) in [("vote", voted), ("fetched command", fetched)] {
+        let slots = Vec::from_iter(gone.iter().map(|(slot, _)| slot.0));
+        let runs = slots.chunk_by(|slot, next| slot + 1 == *next);
+        let ranges =
+            Vec::from_iter(runs.map(|run| text::inclusive(run[0]..run[run.len() - 1] + 1)));
+        match slots.len() {
+            0 => (),
+            1 => lost.push(format!("{noun} for slot {}", slots[0])),
+            _ => lost.push(format!("{noun}s for slots {}", ranges.join(", "))),
+        }
+    }
+    lost
+}
+
+/// Describes a loss. `records` is `None` if the write-ahead log could not be read.
+fn describe(lost: &LostData, records: Option<Vec<String>>) -> String {
     if lost.files.is_empty() {
         return "nothing, because it had no unsynced data".to_owned();
     }
     let files: Vec<String> = lost.files.iter().map(|file| file.display().to_string()).collect();
-    format!("{} in {}", counted(lost.bytes, "unsynced byte"), files.join(", "))
+    let bytes = format!("{} in {}", counted(lost.bytes, "unsynced byte"), files.join(", "));
+    match records.as_deref() {
+        None => bytes,
+        Some([]) => format!("{bytes}, but no promise or vote"),
+        Some(records) => format!("its unsynced {}", records.join(" and ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::{Command, Record, Run, Slot, testing};
+
+    /// Fails if a surviving record is named, if a range is off by one, if an older vote in the same
+    /// slot hides a loss, or if an unreadable log counts as one that has lost no vote.
+    #[test]
+    fn a_loss_names_only_the_missing_records() {
+        let accepted = |round, first, count| {
+            let (ballot, first) = (testing::ballot(round, 0), Slot(first));
+            Record::Accepted(Run {
+                ballot,
+                after: first,
+                first,
+                commands: vec![Command::Noop; count],
+            })
+        };
+        let synced = AcceptorState::replay([accepted(1, 0, 2)]);
+        let lost = LostData { bytes: 9, files: vec!["log/db".into()] };
+        let learned = Record::Learned { first: Slot(2), commands: vec![Command::Noop] };
+        for (unsynced, expected) in [
+            (accepted(1, 2, 3), "its unsynced votes for slots 2-4"),
+            (accepted(2, 1, 1), "its unsynced promise of ballot 2.0 and vote for slot 1"),
+            (learned, "its unsynced fetched command for slot 2"),
+            (Record::Decided(Slot(2)), "9 unsynced bytes in log/db, but no promise or vote"),
+        ] {
+            let before = AcceptorState::replay([accepted(1, 0, 2), unsynced]);
+            assert_eq!(describe(&lost, Some(lost_records(&before, &synced))), expected);
+        }
+        assert_eq!(describe(&lost, None), "9 unsynced bytes in log/db");
+    }
 }

@@ -1,14 +1,17 @@
 //! `indelible bench`: measures the throughput and latency of a cluster.
 
+mod commits;
+mod local;
 mod progress;
+mod restart;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::data_dir::DataArgs;
 use super::load;
 use crate::cli::admin::retention;
 use crate::cli::common::confirm::ConfirmArgs;
@@ -19,15 +22,16 @@ use crate::cli::common::{logging, unanswered};
 use crate::cli::node::local::commit::CommitArgs;
 use crate::cli::write_line;
 use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
-use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
+use crate::cluster::{Cluster, Service};
 use crate::net::tls;
 use crate::storage::wal::CommitMode;
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
+use crate::tools::load::history::{History, MESSAGE_BYTES_MIN};
 use crate::tools::load::{Amount, Load, Tally, Work};
-use crate::tools::local::{self, LocalCluster};
 use crate::tools::signals;
 use progress::{Progress, timestamp};
+use restart::Target;
 
 /// Measure the throughput and latency of a cluster.
 ///
@@ -40,6 +44,11 @@ use progress::{Progress, timestamp};
 /// that are still unanswered, includes their waiting time in the latency, and fails if the cluster
 /// has stopped responding. After Ctrl-C, it prints the result so far without waiting.
 ///
+/// With --local, the result also names the directory and its file system, and shows how many writes
+/// shared each fsync. Add --restart to measure recovery under load: `bench` kills nodes in the
+/// middle of the run, restarts them, and reports the longest pause and how each node recovered. It
+/// exits with status 1 unless each node's log then holds each acknowledged message exactly once.
+///
 /// The messages remain in the chat log, where a size limit can make them evict older history. If
 /// the cluster already has history, `bench` therefore asks for confirmation before it sends any.
 #[derive(clap::Args)]
@@ -49,6 +58,7 @@ Examples:
   indelible bench -f room.toml --clients 64 --seconds 10
   indelible bench --local 3 --clients 1 --depth 256
   indelible bench --local 5 --commit sled --json
+  indelible bench --local 3 --restart leader --down 2s
   indelible bench -f room.toml --rate 1000 --seconds 10 --progress --interval 10ms")]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
@@ -57,9 +67,16 @@ pub(crate) struct BenchArgs {
     /// `--service all`, the nodes run all services
     #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
     local: Option<u16>,
-    /// Data directory for the --local cluster. If it is not writable, a temporary directory is used
-    #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
-    data: PathBuf,
+    /// Kill these nodes of the --local cluster with SIGKILL during the run, and restart them
+    #[arg(long, env = "INDELIBLE_RESTART", value_name = "NODES")]
+    #[arg(requires = "local", conflicts_with = "locks")]
+    restart: Option<Target>,
+    /// Time for which the nodes of --restart stay down. Must be shorter than --seconds
+    #[arg(long, env = "INDELIBLE_DOWN", default_value = "1s", value_name = "DUR")]
+    #[arg(requires = "restart")]
+    down: humantime::Duration,
+    #[command(flatten)]
+    data: DataArgs,
     #[command(flatten)]
     commit: CommitArgs,
     /// Number of clients
@@ -100,8 +117,19 @@ pub(crate) struct BenchArgs {
     lossy: LossArgs,
 }
 
-/// Maximum wait for the `--local` cluster to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// What the result of a `--local` run adds to the measurements of the clients.
+#[derive(Default)]
+struct Details {
+    /// The line before the clients' result.
+    heading: Option<String>,
+    /// The lines after the clients' result.
+    lines: Vec<String>,
+    /// The same facts as a JSON object.
+    fields: Value,
+}
+
+/// The share of `--rate` from which the rate counts as reached.
+const RATE_SHARE_MIN: f64 = 0.98;
 
 /// The session lease of each client in a `--locks` run.
 const LEASE: Duration = Duration::from_secs(30);
@@ -134,6 +162,33 @@ impl BenchArgs {
     fn commit_mode(&self) -> CommitMode {
         self.commit.mode_or(CommitMode::default())
     }
+
+    fn measured_time(&self) -> Duration {
+        Duration::from_secs(self.seconds)
+    }
+
+    fn warm_up(&self) -> Duration {
+        self.measured_time() / 10
+    }
+
+    fn check_restart(&self) -> Result<(), String> {
+        let Some(target) = self.restart else { return Ok(()) };
+        if target == Target::Follower && self.local == Some(1) {
+            return Err("--restart follower: a cluster of one node has no follower".to_owned());
+        }
+        if *self.down >= self.measured_time() {
+            let (down, seconds) = (self.down, self.seconds);
+            return Err(format!("--down {down}: must be shorter than --seconds {seconds}"));
+        }
+        if self.size < MESSAGE_BYTES_MIN {
+            return Err(format!(
+                "--size {}: must be at least {MESSAGE_BYTES_MIN} with --restart, which identifies \
+                 each message by its text",
+                self.size
+            ));
+        }
+        Ok(())
+    }
 }
 
 pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
@@ -153,10 +208,11 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
                     before releasing it";
         return Err(Failure::new(Status::Usage, line));
     }
+    args.check_restart().map_err(|line| Failure::new(Status::Usage, line))?;
     Load::check(args.clients, args.work())?;
     let outcome = crate::cli::runtime()?.wait_for(async {
         match args.local {
-            Some(nodes) => measure_here(nodes, args).await,
+            Some(nodes) => local::measure(nodes, args).await,
             None => {
                 if args.commit.is_given() {
                     tracing::warn!(
@@ -168,7 +224,9 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
                 if !args.locks && !args.confirm.is_given() {
                     confirm_if_used(&cluster, args.confirm).await?;
                 }
-                measure(&cluster, args, &interruption()?).await
+                let interruption = interruption()?;
+                let tally = run_load(&cluster, args, None, &interruption).await?;
+                report(&cluster, args, &tally, Details::default(), &interruption).await
             }
         }
     });
@@ -202,46 +260,14 @@ async fn confirm_if_used(cluster: &Cluster, confirm: ConfirmArgs) -> Result<(), 
     ))
 }
 
-/// Starts a cluster on this machine, measures it, and removes it.
-async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<(), Failure> {
-    if nodes == 0 || usize::from(nodes) > MEMBERS_MAX {
-        let line =
-            format!("--local {nodes}: the number of nodes must be between 1 and {MEMBERS_MAX}");
-        return Err(Failure::new(Status::Usage, line));
-    }
-    if args.cluster.wants_tls() {
-        tracing::warn!("ignoring --certs and --tls because a --local cluster does not use TLS");
-    }
-    let options = local::Options {
-        nodes,
-        data: args.data.clone(),
-        keep: false,
-        program: super::program()?,
-        allow_faults: false,
-        commit: args.commit_mode(),
-        log: "warn".to_owned(),
-    };
-    let runs_all = args.cluster.offline().service().is_some_and(|spec| spec.name == ALL);
-    let interruption = interruption()?;
-    let mut cluster = LocalCluster::format_as(options, |cluster| {
-        if runs_all { cluster.with_all_services() } else { cluster }.with_service(args.service())
-    })?;
-    cluster.start_all()?;
-    let Some(ready) = interruption.run_until_cancelled(cluster.ready(READY_TIMEOUT)).await else {
-        return Ok(());
-    };
-    ready?;
-    measure(cluster.cluster(), args, &interruption).await
-}
-
-/// Runs the load and prints the result.
-async fn measure(
+/// Runs the load, and prints its progress if that is wanted.
+async fn run_load(
     cluster: &Cluster,
     args: &BenchArgs,
+    history: Option<Arc<History>>,
     interruption: &CancellationToken,
-) -> Result<(), Failure> {
-    let measure = Duration::from_secs(args.seconds);
-    let warm_up = measure / 10;
+) -> Result<Tally, Failure> {
+    let (warm_up, measure) = (args.warm_up(), args.measured_time());
     let amount = Amount::Time { warm_up, measure };
     // Only admins may send under a name other than the name in their certificate.
     let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());
@@ -252,57 +278,73 @@ async fn measure(
     let load = Load::new(args.clients, name, args.work(), amount)
         .with_depth(args.depth())
         .with_rate(args.rate)
+        .with_history(history)
         .until(interruption.clone());
-    let tally = if args.progress {
-        let progress = Arc::new(Progress::start(warm_up, measure, *args.interval));
-        let counted = Arc::clone(&progress);
-        let running = async { Ok(load.run(open, move |it| counted.acknowledge(it)).await?) };
-        let printing = interruption.run_until_cancelled(progress.print(args.json));
-        tokio::try_join!(running, async { printing.await.transpose() })?.0
-    } else {
-        load.run(open, |_| ()).await?
-    };
-    if interruption.is_cancelled() {
-        return report_interrupted(args, &tally, tally.took.saturating_sub(warm_up).min(measure));
+    if !args.progress {
+        return Ok(load.run(open, |_| ()).await?);
+    }
+    let progress = Arc::new(Progress::start(warm_up, measure, *args.interval));
+    let counted = Arc::clone(&progress);
+    let running = async { Ok(load.run(open, move |it| counted.acknowledge(it)).await?) };
+    let printing = interruption.run_until_cancelled(progress.print(args.json));
+    Ok(tokio::try_join!(running, async { printing.await.transpose() })?.0)
+}
+
+/// Prints the result, and fails if the cluster has stopped responding.
+async fn report(
+    cluster: &Cluster,
+    args: &BenchArgs,
+    tally: &Tally,
+    details: Details,
+    interruption: &CancellationToken,
+) -> Result<(), Failure> {
+    let is_interrupted = interruption.is_cancelled();
+    if tally.acknowledged == 0 && is_interrupted {
+        logging::print("indelible: interrupted before any request was measured");
+        return Ok(());
     }
     if tally.acknowledged == 0 {
-        return Err(load::timed_out(cluster, &tally, "no requests were acknowledged").await);
+        return Err(load::timed_out(cluster, tally, "no requests were acknowledged").await);
     }
-    write_line(&match args.json {
-        true => load::with_latency(to_json(args, &tally, measure), &tally),
-        false => to_text(args, &tally, measure),
-    })?;
-    if tally.ends_in_an_outage() {
+    let mut measured = args.measured_time();
+    if is_interrupted {
+        measured = measured.min(tally.took.saturating_sub(args.warm_up()));
+    }
+    if args.json {
+        let mut object = to_json(args, tally, measured, &details.fields);
+        if is_interrupted {
+            object["seconds"] = json!(measured.as_secs_f64());
+            object["interrupted"] = json!(true);
+        }
+        write_line(&load::with_latency(object, tally))?;
+    } else {
+        let mut result = to_text(args, tally, measured);
+        if is_interrupted {
+            result += &format!("; interrupted after {:.1} s", measured.as_secs_f64());
+        }
+        let lines = details.heading.into_iter().chain([result]).chain(details.lines);
+        write_line(&Vec::from_iter(lines).join("\n"))?;
+    }
+    if tally.ends_in_an_outage() && !is_interrupted {
         let what = "the cluster stopped responding before the benchmark ended";
-        return Err(load::timed_out(cluster, &tally, what).await);
+        return Err(load::timed_out(cluster, tally, what).await);
     }
     Ok(())
 }
 
-/// Prints the result of a run that a signal has stopped after the time `measured`.
-fn report_interrupted(args: &BenchArgs, tally: &Tally, measured: Duration) -> Result<(), Failure> {
-    if tally.acknowledged == 0 {
-        logging::print("indelible: interrupted before any request was measured");
-        return Ok(());
-    }
-    let seconds = measured.as_secs_f64();
-    if !args.json {
-        let result = to_text(args, tally, measured);
-        return write_line(&format!("{result}; interrupted after {seconds:.1} s"));
-    }
-    let mut object = to_json(args, tally, measured);
-    object["seconds"] = json!(seconds);
-    object["interrupted"] = json!(true);
-    write_line(&load::with_latency(object, tally))
+/// Returns whether `count` responses in the time `measured` amount to this rate.
+fn reaches(rate: u64, count: u64, measured: Duration) -> bool {
+    // The response to the last request that was due may arrive just after the end.
+    (count + 1) as f64 >= RATE_SHARE_MIN * rate as f64 * measured.as_secs_f64()
 }
 
-fn to_json(args: &BenchArgs, tally: &Tally, measured: Duration) -> serde_json::Value {
+fn to_json(args: &BenchArgs, tally: &Tally, measured: Duration, details: &Value) -> Value {
     let count = tally.acknowledged;
     // The nodes of another cluster do not report their commit modes, which may differ.
-    let commit = if args.commit_mode() == CommitMode::Sled { "sled" } else { "tail" };
     let mut object = json!({
         "clients": args.clients, "seconds": args.seconds, "target_rate": args.rate,
-        "nodes": args.local, "commit": args.local.map(|_| commit),
+        "rate_reached": args.rate.map(|rate| reaches(rate, count, measured)),
+        "nodes": null, "commit": null,
         "rate": count as f64 / measured.as_secs_f64(),
         "timestamp": timestamp(SystemTime::now()),
         "unanswered": tally.unanswered,
@@ -314,6 +356,9 @@ fn to_json(args: &BenchArgs, tally: &Tally, measured: Duration) -> serde_json::V
         object["acknowledged"] = json!(count);
         object["depth"] = json!(args.depth());
         object["size"] = json!(args.size);
+    }
+    for (name, value) in details.as_object().into_iter().flatten() {
+        object[name] = value.clone();
     }
     object
 }
@@ -332,5 +377,21 @@ fn to_text(args: &BenchArgs, tally: &Tally, measured: Duration) -> String {
         (0, _) => String::new(),
         (count, wait) => format!("; {count} unanswered after waiting up to {wait:.1} s"),
     };
-    format!("{result}; {}{unanswered}", load::latency(tally))
+    let missed = args.rate.filter(|rate| !reaches(*rate, count, measured));
+    let missed = missed.map(|rate| format!("; the target rate of {rate}/s was not reached"));
+    format!("{result}{}; {}{unanswered}", missed.unwrap_or_default(), load::latency(tally))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if one late response of a slow run counts as a miss, or if a shortfall of 3% does not.
+    #[test]
+    fn a_rate_is_reached_unless_it_falls_clearly_short() {
+        let cases = [(10, 19, true), (10, 18, false), (1000, 1980, true), (1000, 1940, false)];
+        for (rate, count, expected) in cases {
+            assert_eq!(reaches(rate, count, Duration::from_secs(2)), expected, "{count}");
+        }
+    }
 }

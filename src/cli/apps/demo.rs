@@ -2,10 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use super::data_dir::DataArgs;
 use super::program;
 use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, power, views};
 use crate::cli::common::exit::{Failure, Status, die_if_stopped};
@@ -47,11 +47,9 @@ enum Play {
 /// Flags for the directory of a demo or a master run.
 #[derive(clap::Args, Clone, Debug)]
 pub(super) struct PlaceArgs {
-    /// Directory for the nodes' data and logs. Each run gets its own subdirectory. Falls back to
-    /// the system's temporary directory if not writable
-    #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
-    pub(super) data: PathBuf,
-    /// Keep the nodes' data and logs instead of removing them on exit
+    #[command(flatten)]
+    pub(super) data: DataArgs,
+    /// Keep the nodes' data and logs instead of removing them on exit, and print their directory
     #[arg(long, env = "INDELIBLE_KEEP")]
     pub(super) keep: bool,
 }
@@ -190,6 +188,7 @@ struct ViewsArgs {
 
 pub(crate) fn run(DemoCommand { play, commit }: DemoCommand) -> Result<(), Failure> {
     let options = |PlaceArgs { data, keep }, default| {
+        let data = data.directory(true)?;
         if keep {
             volume::warn_if_outside(&data);
         }

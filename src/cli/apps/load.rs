@@ -30,8 +30,9 @@ pub(crate) fn latency(tally: &Tally) -> String {
     if tally.acknowledged == 0 {
         return "no latency was measured".to_owned();
     }
-    let percentiles = tally.latencies_us().map(|(name, us)| format!("{name} {us}"));
-    format!("latency in microseconds: {}", percentiles.join(", "))
+    let percentiles =
+        tally.latencies_us().map(|(name, us)| format!("{name} {:.3}", us as f64 / 1e3));
+    format!("latency in ms: {}", percentiles.join(", "))
 }
 
 /// Adds the percentiles of the latency to a JSON object, and returns it as text.
@@ -54,7 +55,7 @@ mod tests {
         let mut tally = Tally::new();
         assert_eq!(latency(&tally), "no latency was measured");
         (1..=1000).for_each(|us| tally.acknowledge(Duration::from_micros(us)));
-        let text = "latency in microseconds: p50 500, p90 900, p99 990, p99.9 999, max 1000";
+        let text = "latency in ms: p50 0.500, p90 0.900, p99 0.990, p99.9 0.999, max 1.000";
         assert_eq!(latency(&tally), text);
         assert_eq!(
             with_latency(json!({ "clients": 2 }), &tally),

@@ -2,6 +2,7 @@
 
 pub(super) mod api;
 pub(super) mod bench;
+mod data_dir;
 pub(crate) mod demo;
 pub(super) mod grade;
 pub(super) mod load;

@@ -54,9 +54,8 @@ pub(crate) fn warning(path: &Path) -> Option<String> {
 /// Whether a path is on another mount than the root, and neither in memory nor in an `emptyDir`.
 fn is_lasting(path: &Path, table: &str) -> bool {
     let Some(mount) = mounts::holding(path, table) else { return false };
-    let is_in_memory = matches!(mount.kind, "tmpfs" | "ramfs");
     let is_empty_dir = mount.root.split('/').any(|name| name == EMPTY_DIRS);
-    mount.point != "/" && !is_in_memory && !is_empty_dir
+    mount.point != "/" && !mount.is_in_memory() && !is_empty_dir
 }
 
 #[cfg(test)]

@@ -15,6 +15,13 @@ pub(crate) struct Mount<'t> {
     pub(crate) is_file_system_read_only: bool,
 }
 
+impl Mount<'_> {
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_in_memory(&self) -> bool {
+        matches!(self.kind, "tmpfs" | "ramfs")
+    }
+}
+
 /// Returns the text of `/proc/self/mountinfo`.
 pub(crate) fn table() -> Option<String> {
     Some(String::from_utf8_lossy_owned(std::fs::read("/proc/self/mountinfo").ok()?))

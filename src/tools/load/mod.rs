@@ -11,6 +11,7 @@
 //! [`storm`] sends a steady, light load for demonstrations and tests. It measures no rate, never
 //! gives up, and records each acknowledgement for a later comparison with the stores.
 
+pub(crate) mod history;
 pub mod storm;
 
 use std::sync::Arc;
@@ -26,11 +27,12 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{self, Client, Refused};
+use crate::client::{self, Client, Refused, Reply};
 use crate::services::all::Refusal;
 use crate::services::chat::Message;
 use crate::services::lock::{Ask, Mode, Said, ServiceMessage};
 use crate::wire::frame::BODY_BYTES_MAX;
+use history::{History, Placement};
 
 /// The parameters of a load test.
 #[derive(Clone, Debug)]
@@ -49,6 +51,8 @@ pub struct Load {
     amount: Amount,
     /// Stops the clients early. Requests in flight are then not counted.
     interruption: CancellationToken,
+    /// Receives each acknowledged chat message.
+    history: Option<Arc<History>>,
 }
 
 /// The request that a client repeats.
@@ -154,7 +158,8 @@ impl Load {
     #[must_use]
     pub fn new(clients: usize, name: impl Into<Bytes>, work: Work, amount: Amount) -> Load {
         let interruption = CancellationToken::new();
-        Load { clients, depth: 1, rate: None, name: name.into(), work, amount, interruption }
+        let name = name.into();
+        Load { clients, depth: 1, rate: None, name, work, amount, interruption, history: None }
     }
 
     /// Rejects a load that could exhaust the memory before it fails for a different reason.
@@ -175,6 +180,11 @@ impl Load {
     /// Sets the requests per second of a timed load. The rate must not be 0.
     pub(crate) fn with_rate(self, rate: Option<u64>) -> Load {
         Load { rate, ..self }
+    }
+
+    /// Records each acknowledged chat message in this history.
+    pub(crate) fn with_history(self, history: Option<Arc<History>>) -> Load {
+        Load { history, ..self }
     }
 
     /// Makes the load return its result so far when this token is canceled.
@@ -323,9 +333,14 @@ impl ClientLoop {
         let Work::Chat(size) = self.load.work else {
             return self.lock_and_unlock().await.map(|()| Outcome::Acknowledged);
         };
-        let reply = self.call(self.message(number, sequence, size)).await?;
-        let refusal = Refusal::of_reply(&reply);
-        refusal.map_or(Ok(Outcome::Acknowledged), |why| Err(Error::Refused(why.to_string())))
+        let Reply { slot, body } = self.submit(self.message(number, sequence, size)).await?;
+        if let Some(why) = Refusal::of_reply(&body.unwrap_or_default()) {
+            return Err(Error::Refused(why.to_string()));
+        }
+        if let Some(history) = &self.load.history {
+            history.record(Placement { number, slot });
+        }
+        Ok(Outcome::Acknowledged)
     }
 
     async fn lock_and_unlock(&self) -> Result<(), Error> {
@@ -357,9 +372,13 @@ impl ClientLoop {
 
     /// Sends a command, and returns the body of its reply.
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        Ok(self.submit(command).await?.body.unwrap_or_default())
+    }
+
+    async fn submit(&self, command: Bytes) -> Result<Reply, Error> {
         let failed = |error| Error::Request(self.client.clone(), error);
         let ticket = self.client.submit(command).await.map_err(failed)?;
-        Ok(ticket.reply().await.map_err(failed)?.body.unwrap_or_default())
+        ticket.reply().await.map_err(failed)
     }
 
     /// Builds a message of `size` bytes. The text begins with `number`, which reveals duplicates in

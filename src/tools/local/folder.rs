@@ -34,18 +34,28 @@ const LOCK: &str = "lock";
 const UNLOCKED_AGE: Duration = Duration::from_secs(60);
 
 /// The maximum number of attempts to create a folder. An attempt fails if another run removes the
-/// new folder as a leftover before it is locked.
+/// base, or removes the new folder as a leftover before it is locked.
 const ATTEMPTS_MAX: usize = 16;
 
 impl RunFolder {
-    /// Creates a folder under `base`, or under the system's folder for temporary files if `base` is
-    /// not writable. Also removes the folders of dead runs there.
+    /// Creates a folder under `base`, and removes the folders of dead runs there.
     ///
     /// # Errors
     ///
-    /// If neither place is writable.
+    /// If `base` is not writable.
     pub fn create(base: &Path, keep: bool) -> io::Result<RunFolder> {
-        RunFolder::create_or(base, &std::env::temp_dir(), keep)
+        let mut attempts = 1;
+        loop {
+            match RunFolder::try_create(base, keep) {
+                // A concurrent run has removed the empty base or the new folder.
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound && attempts < ATTEMPTS_MAX =>
+                {
+                    attempts += 1;
+                }
+                created => return created,
+            }
+        }
     }
 
     /// Returns the absolute path of the folder.
@@ -60,32 +70,28 @@ impl RunFolder {
         self.path.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
     }
 
-    fn create_or(base: &Path, fallback: &Path, keep: bool) -> io::Result<RunFolder> {
-        RunFolder::create_in(base, PREFIX, keep)
-            .or_else(|_| RunFolder::create_in(fallback, TEMPORARY_PREFIX, keep))
-    }
-
-    fn create_in(base: &Path, prefix: &str, keep: bool) -> io::Result<RunFolder> {
+    fn try_create(base: &Path, keep: bool) -> io::Result<RunFolder> {
+        let prefix = if base == std::env::temp_dir() { TEMPORARY_PREFIX } else { PREFIX };
         let has_made_base = !base.exists();
-        fs::create_dir_all(base)?;
+        match fs::create_dir_all(base) {
+            // If the base has just been removed again, the next call reports that.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (),
+            created => created?,
+        }
         let base = base.canonicalize()?;
         remove_leftovers(&base, prefix);
-        for _ in 0..ATTEMPTS_MAX {
-            let prefix = format!("{prefix}{}-", std::process::id());
-            // The logs and traces of a run must not be readable in a shared directory.
-            let private = fs::Permissions::from_mode(0o700);
-            let mut builder = tempfile::Builder::new();
-            let folder =
-                builder.prefix(&prefix).rand_bytes(4).permissions(private).tempdir_in(&base)?;
-            let lock = if keep { None } else { take_lock(folder.path())? };
-            if keep || lock.is_some() {
-                return Ok(RunFolder { path: folder.keep(), has_made_base, lock });
-            }
+        let prefix = format!("{prefix}{}-", std::process::id());
+        // The logs and traces of a run must not be readable in a shared directory.
+        let private = fs::Permissions::from_mode(0o700);
+        let mut builder = tempfile::Builder::new();
+        let folder =
+            builder.prefix(&prefix).rand_bytes(4).permissions(private).tempdir_in(&base)?;
+        let lock = if keep { None } else { take_lock(folder.path())? };
+        if !keep && lock.is_none() {
+            let why = "a concurrent run kept removing or locking new directories";
+            return Err(io::Error::new(io::ErrorKind::NotFound, why));
         }
-        let base = base.display();
-        Err(io::Error::other(format!(
-            "a concurrent run kept removing or locking new directories in {base}"
-        )))
+        Ok(RunFolder { path: folder.keep(), has_made_base, lock })
     }
 }
 
@@ -216,14 +222,11 @@ mod tests {
         }
     }
 
+    /// Fails if a different directory replaces the base.
     #[test]
-    fn a_base_that_cannot_be_written_is_replaced() {
-        let base = tempfile::tempdir().expect("a base");
-        let file = base.path().join("file");
-        fs::write(&file, "").expect("a file where a folder should be");
-        let elsewhere = base.path().join("elsewhere");
-        let folder = RunFolder::create_or(&file, &elsewhere, false).expect("a folder elsewhere");
-        assert!(folder.path().starts_with(elsewhere.canonicalize().expect("made")));
+    fn an_unwritable_base_is_an_error() {
+        let file = tempfile::NamedTempFile::new().expect("a file where a folder should be");
+        assert!(RunFolder::create(file.path(), false).is_err());
     }
 
     #[test]

@@ -91,6 +91,20 @@ impl LocalCluster {
         idle::leader(&answers).map(|leader| leader.node)
     }
 
+    /// Waits until a node leads, and returns it. Returns `None` if `timeout` ends first.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn leader_within(&mut self, timeout: Duration) -> Option<NodeId> {
+        let until = Instant::now() + timeout;
+        let mut pause = Pause::default();
+        while Instant::now() < until {
+            if let Some(leader) = self.leader().await {
+                return Some(leader);
+            }
+            pause.wait().await;
+        }
+        None
+    }
+
     /// Sends an order, such as a fault injection, to a node. If the node refuses, the error holds
     /// the reason. An order that kills the node gets no answer.
     ///

@@ -7,15 +7,18 @@ use std::time::{Duration, SystemTime};
 
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::processes::Process;
-use crate::support::{Run, TestCluster, data, exit, indelible, test, until};
+use crate::support::{Run, TestCluster, data, entries, exit, indelible, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("cli::bench::a_client_has_many_requests_in_flight", depth),
         test("cli::bench::a_local_cluster_uses_the_commit_mode", commit_mode),
+        test("cli::bench::a_restart_is_measured_and_checked", restart),
+        test("cli::bench::a_restart_fails_if_messages_are_lost", lost_store),
         test("cli::bench::a_fixed_rate_sends_each_due_request_once", fixed_rate),
         test("cli::bench::progress_has_a_timestamped_line_for_each_interval", intervals),
         test("cli::bench::locks_are_unique_and_a_conflict_is_an_error", locks),
@@ -42,6 +45,10 @@ async fn depth() -> Result<(), Failed> {
         ("--progress --interval=0s", "must be at least 1ms"),
         ("--interval=10ms", "--progress"),
         ("--depth=2 --locks", "--depth must be 1 with --locks"),
+        ("--restart=all", "--local"),
+        ("--local=1 --restart=follower", "has no follower"),
+        ("--local=1 --restart=all --down=5s", "must be shorter than --seconds 5"),
+        ("--local=1 --restart=all --size=15", "must be at least 16"),
     ] {
         cluster.command(&format!("bench {flags}")).run()?.fails(exit::USAGE, why)?;
     }
@@ -64,6 +71,50 @@ async fn commit_mode() -> Result<(), Failed> {
     assert!(bench.ended().await?.success());
     let result: Value = serde_json::from_slice(&fs::read(result)?)?;
     assert!(result["nodes"] == 1 && result["commit"] == "sled", "{result}");
+    assert_eq!(result["directory"].as_str(), folder.path().canonicalize()?.to_str());
+    assert!(result["version"] == env!("CARGO_PKG_VERSION") && result["file_system"].is_string());
+    Ok(())
+}
+
+/// Fails if the wrong nodes are killed, if a field of the nodes' logs or one of their metrics is
+/// renamed, or if the check of the logs skips messages.
+async fn restart() -> Result<(), Failed> {
+    let folder = data()?;
+    let mut bench = indelible("bench --local=3 --restart=all --down=300ms --seconds=3 --json");
+    let result = bench.arg("--clients=2").current_dir(&folder).run()?.prints(0, "")?.json();
+    let restart = &result["restart"];
+    let number = |value: &Value| value.as_u64().ok_or_else(|| format!("incomplete: {result}"));
+    assert!(number(&restart["verified"])? >= number(&result["acknowledged"])?, "{result}");
+    assert!(number(&result["commit_mean_us"])? > 0, "{result}");
+    let nodes = restart["nodes"].as_array().ok_or("no nodes")?;
+    assert_eq!(Vec::from_iter(nodes.iter().map(|it| &it["node"])), [0, 1, 2]);
+    for node in nodes {
+        assert!(number(&node["records"])? > 0 && node["needed_snapshot"] == false, "{result}");
+        assert!(number(&node["caught_up_us"])? >= number(&node["serving_us"])?, "{result}");
+    }
+    assert!(number(&restart["longest_pause_us"])? > 0, "{result}");
+    Ok(())
+}
+
+/// Replaces the store of the only node while it is down. Fails if `bench` does not read the log.
+async fn lost_store() -> Result<(), Failed> {
+    let folder = data()?;
+    let errors = folder.path().join("errors");
+    let mut bench = indelible("bench --local=1 --restart=all --down=2s --seconds=3 --clients=1");
+    bench.current_dir(&folder).stdout(Stdio::null()).stderr(File::create(&errors)?);
+    let mut bench = bench.start()?;
+    let parent = Process::of(bench.id()).ok_or("the benchmark has ended")?;
+    let node = until("the node runs", async || Ok(parent.descendants().pop())).await?;
+    until("the node is killed", async || Ok(!node.is_alive())).await?;
+    parent.pause().await?;
+    let run = entries(&folder.path().join("data"))?.pop().ok_or("no directory")?;
+    fs::remove_dir_all(run.join("node-0"))?;
+    let mut format = indelible("format -f cluster.toml --id 0 --store node-0 --ballast 0");
+    format.current_dir(run).run()?.success()?;
+    parent.signal(Signal::CONT);
+    let status = bench.ended().await?;
+    let errors = fs::read_to_string(errors)?;
+    assert!(status.code() == Some(1) && errors.contains("lost and 0 duplicated"), "{errors}");
     Ok(())
 }
 

@@ -66,7 +66,11 @@ fn story(flags: &str, log: &str) -> Result<(), Failed> {
     for (step, victims, copies) in [(majority, 3, 100), (all, 5, 3 * 200)] {
         let (losses, recoveries) = (counts(step, " lost "), counts(step, " recovered "));
         assert_eq!((losses.len(), recoveries.len()), (victims, victims), "{out}");
-        assert!(losses.iter().any(|loss| loss.get(1).is_some_and(|bytes| *bytes > 0)), "{out}");
+        // Only a log that was read before and after the failure gives one of these phrases.
+        assert!(
+            step.contains(" lost its unsynced ") || step.contains("no promise or vote"),
+            "{out}"
+        );
         assert!(recoveries.iter().map(|recovery| recovery[1]).sum::<usize>() >= copies, "{out}");
         assert!(step.contains("  Writes resumed "), "{out}");
     }

@@ -14,7 +14,9 @@ use rustix::process::Signal;
 
 use crate::support::master::{self, Master};
 use crate::support::processes::{Process, ephemeral_ports, survivors};
-use crate::support::{PROGRAM, Run, TIMEOUT, block_on, data, entries, indelible, scale, until};
+use crate::support::{
+    PROGRAM, Run, TIMEOUT, block_on, data, entries, exit, indelible, scale, until,
+};
 
 type Body = fn() -> Result<(), Failed>;
 
@@ -27,7 +29,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ("children_hold_no_output", children_hold_no_output),
         ("ports_are_kept_and_not_ephemeral", ports),
         ("the_end_of_input_waits_for_nothing", end_waits_for_nothing),
-        ("a_data_folder_that_cannot_be_written_is_no_hindrance", unwritable_data),
+        ("only_the_default_data_directory_is_replaced", unwritable_data),
         ("runs_share_no_parent_in_the_temporary_directory", shared_temporary),
         ("kept_folders_are_kept", retained_folders),
         ("a_bomb_of_zero_has_gone_off_when_the_next_command_comes", bomb_of_zero),
@@ -235,13 +237,24 @@ fn end_waits_for_nothing() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Not even root can create folders in `/proc`. So the run uses a temporary folder.
+/// Not even root can create folders in `/proc`. Fails if a temporary directory replaces the one
+/// that the user has named, or if it replaces the default silently in any command but the master.
 fn unwritable_data() -> Result<(), Failed> {
     let temporary = data()?;
-    let mut command = indelible("master --data /proc/no-such-folder");
-    command.env("TMPDIR", temporary.path());
+    let in_proc = |line: &str| {
+        let mut command = indelible(line);
+        command.current_dir("/proc").env("TMPDIR", temporary.path());
+        command
+    };
+    for line in ["master", "demo kill", "bench --local 1"] {
+        in_proc(&format!("{line} --data named")).run()?.fails(exit::MISSING, "named")?;
+    }
+    let warning = format!("using {} instead", temporary.path().display());
+    in_proc("master --log info").run()?.fails(0, &warning)?;
+    in_proc("bench --local 1 --clients 1 --seconds 1 --rate 10").run()?.fails(0, &warning)?;
+
     let script = b"start 1 1\nsendMessage 0 first\nallClear\nprintChatLog 0\n";
-    let finished = Master::of(command)?.finish(script, TIMEOUT)?.cleanly()?;
+    let finished = Master::of(in_proc("master"))?.finish(script, TIMEOUT)?.cleanly()?;
     assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n");
     assert_eq!(entries(temporary.path())?.len(), 0, "the folders that the run made");
     Ok(())
@@ -252,8 +265,8 @@ fn unwritable_data() -> Result<(), Failed> {
 fn shared_temporary() -> Result<(), Failed> {
     let temporary = data()?;
     let start = || -> Result<Master, Failed> {
-        let mut command = indelible("master --data /proc/no-such-folder");
-        command.env("TMPDIR", temporary.path());
+        let mut command = indelible("master");
+        command.current_dir("/proc").env("TMPDIR", temporary.path());
         let mut master = Master::of(command)?;
         master.say("start 1 1\nsendMessage 0 first\nallClear\nprintChatLog 0")?;
         assert_eq!(master.line(TIMEOUT)?, "0 0: first");
@@ -275,11 +288,15 @@ fn shared_temporary() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Fails if `--keep` removes the directory, or does not print it.
 fn retained_folders() -> Result<(), Failed> {
     let data = data()?;
     let master = Master::start_with(data.path(), &["--keep"])?;
-    master.finish(b"start 1 1\nsendMessage 0 x\nallClear\n", TIMEOUT)?.cleanly()?;
-    assert!(!entries(data.path())?.is_empty(), "--keep keeps the run's folder");
+    let finished = master.finish(b"start 1 1\nsendMessage 0 x\nallClear\n", TIMEOUT)?;
+    assert!(finished.status.success(), "{finished:?}");
+    let kept = entries(data.path())?.pop().ok_or("the run's folder is gone")?.canonicalize()?;
+    let expected = format!("indelible: keeping the data and logs in {}\n", kept.display());
+    assert_eq!(String::from_utf8_lossy(&finished.errors), expected);
     Ok(())
 }
 

@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("master::replay::a_step_down_and_a_fault_have_their_recorded_cause", causes),
         Trial::test("master::replay::local_writes_its_page_at_ctrl_c", local),
         Trial::test("master::replay::the_values_of_keys_are_omitted", key_values),
+        Trial::test("master::replay::a_kept_run_prints_as_text", text),
         Trial::test("master::replay::the_replay_command_overwrites_only_a_replay", output_file),
     ]
 }
@@ -218,6 +219,31 @@ fn key_values() -> Result<(), Failed> {
     let page = folder.join("run.html");
     assert!(!fs::read_to_string(&page)?.contains("hunter"), "the page shows a value");
     check_page(&page, &["put key db", "delete key db", "put key mail"])
+}
+
+/// Fails if `--keep` records no traces, if a line lacks its time or its node, if a write is printed
+/// after its fsync, or if a user's text can control the terminal.
+fn text() -> Result<(), Failed> {
+    let folder = data()?;
+    let script = "start 2 1\nsendMessage 0 a\x1b[2J\nallClear\n";
+    indelible("master --keep --data").arg(folder.path()).run_with(script)?.success()?;
+    let run = entries(folder.path())?.pop().ok_or("the run's folder is gone")?;
+    let mut replay = indelible("replay --trace node-0.replay node-1.replay --text");
+    let text = replay.current_dir(run).run()?.success()?;
+    let lines = Vec::from_iter(text.lines().filter_map(|line| line.split_once(' ')));
+    assert!(lines.is_sorted_by_key(|(time, _)| *time) && !text.contains('\x1b'), "{text}");
+    for (time, sentence) in &lines {
+        humantime::parse_rfc3339(time)?;
+        assert!(sentence.starts_with("Node ") || sentence.contains("of node "), "{text}");
+    }
+    let mut of_follower = lines.iter().filter_map(|(_, it)| it.strip_prefix("Node 1 "));
+    let synced = "finishes writing to disk (fsync)";
+    for next in
+        ["writes a promise", synced, "promises", "writes a vote", synced, "votes for slot 0"]
+    {
+        assert!(of_follower.any(|it| it.starts_with(next)), "no {next:?} in order:\n{text}");
+    }
+    indelible("replay --text").run()?.fails(exit::USAGE, "--trace").map(drop)
 }
 
 /// Fails if `replay --to` destroys a user's file, or refuses a new file, a replay or a device.

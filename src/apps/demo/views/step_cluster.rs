@@ -59,7 +59,7 @@ impl StepContext<'_> {
             .ok_or_else(|| refuted("the loss rate is not between 0 and 1"))?;
         let mut flags = setting.flags;
         flags.extend([format!("--drop-messages={share}"), format!("--drop-seed={seed}")]);
-        let harness = DemoHarness::open(cluster, program, flags, loss, self.out).await?;
+        let harness = DemoHarness::open(cluster, flags, loss, self.out).await?;
         Ok(StepCluster { harness, program, election: setting.election })
     }
 }
