@@ -3,7 +3,8 @@
 //!
 //! The output of each command must have the printed lines. `...` stands for any text. Numbers vary,
 //! except for one that begins a line, such as a slot or a count. Lines keep their order, except for
-//! the rows of tables. `INDELIBLE_PORT` moves the nodes to free ports.
+//! the rows of tables. `INDELIBLE_PORT` moves the nodes to free ports, which also replace the
+//! ports in a command.
 //!
 //! The tests fail if a flag or a message of the page changes, or if a node outlives its section.
 
@@ -44,7 +45,8 @@ pub(crate) fn tests() -> Vec<Trial> {
     let mut sections = PAGE.split("\n## ");
     let introduction = sections.next().unwrap_or_default();
     let section = |text: &'static str| {
-        let name = text.lines().next().unwrap_or_default().to_lowercase().replace(' ', "_");
+        let name = text.lines().next().unwrap_or_default().to_lowercase();
+        let name = name.replace(',', "").replace(' ', "_");
         let needs: &[Need] =
             if text.contains("trackDisks") { &[Need::SeccompListener] } else { &[] };
         test_if(&format!("cli::demonstrations::{name}"), needs, async move || {
@@ -109,6 +111,8 @@ struct Shell {
     output: PathBuf,
     /// The length of the output before the last command.
     seen: usize,
+    /// The port of node 0.
+    port: u16,
 }
 
 impl Shell {
@@ -123,7 +127,7 @@ impl Shell {
         bash.env("INDELIBLE_CONNECT_TIMEOUT", "50s").env("INDELIBLE_TTL", "50s");
         bash.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH")?));
         let process = bash.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file).start()?;
-        Ok(Shell { process, output, seen: 0 })
+        Ok(Shell { process, output, seen: 0, port })
     }
 
     /// Returns the output since the last command began.
@@ -134,6 +138,8 @@ impl Shell {
     /// Types a command, and waits for the next prompt.
     async fn enter(&mut self, line: &str) -> Result<(), Failed> {
         self.seen = fs::read(&self.output)?.len();
+        let port = |node| format!(":{}", self.port + node);
+        let line = &line.replace(":7100", &port(0)).replace(":7101", &port(1));
         let input = self.process.stdin.as_mut().ok_or("a pipe")?;
         writeln!(input, "{{ {line}\n}} < /dev/null; echo '{}'", DONE.trim_end())?;
         until(line, async || Ok(self.printed()?.contains(DONE))).await
@@ -141,7 +147,7 @@ impl Shell {
 
     /// Types a command, and checks its output. Waits and repeats as the page tells the reader to.
     async fn check(&mut self, (line, expected): &Step) -> Result<(), Failed> {
-        let is_repeated = line.ends_with(" status") || line.starts_with("grep ");
+        let is_repeated = line.contains(" status") || line.starts_with("grep ");
         self.enter(line).await?;
         let waited = until(line, async || {
             if shows(&self.printed()?, expected) {

@@ -114,7 +114,7 @@ fn rest_of_line<'o>(output: &'o str, text: &str) -> Result<&'o str, Failed> {
 }
 
 /// Fails if a documented or suggested command fails, or does not print a documented line. Only the
-/// process ID is replaced, and only `cargo bench` is skipped.
+/// process ID is replaced.
 async fn journey() -> Result<(), Failed> {
     let checkout = Checkout::new()?;
     let mut cluster = Terminal::start(checkout.shell("make run"))?;
@@ -194,8 +194,6 @@ fn follow_readme(checkout: &Checkout) -> Result<(), Failed> {
         let shown = match line {
             // It is already running.
             "make run" => continue,
-            // It needs its own build, and runs for minutes.
-            "cargo bench" => continue,
             MASTER | "make cases" if !Need::SeccompListener.is_met() => continue,
             "make demo" if !Need::SeccompListener.is_met() => {
                 shown.split_once(POWER_DEMO_START).ok_or("the README lacks `demo power`")?.0
