@@ -194,7 +194,7 @@ fn time_bomb() -> Result<(), Failed> {
     let reasons = [
         ("0 0: one In", "a majority, so it was decided."),
         ("1 no-op In", skipped.as_str()),
-        ("2 0: two In", "had to propose “0: two” again"),
+        ("2 0: two In", "had to propose “0: two” from line 6 again"),
     ];
     assert_eq!(slots.len(), reasons.len(), "{slots:?}");
     for (slot, (start, reason)) in slots.iter().zip(reasons) {

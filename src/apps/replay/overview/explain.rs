@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::rows::SlotRow;
 use super::{Content, History, Overview, Proposal, SLOTS_MAX, Term, When};
-use crate::apps::replay::narration::{self, capital, promises, quoted};
+use crate::apps::replay::narration::{self, capital, promises};
 use crate::node::trace::annotation::{NOOP, Value};
 use crate::node::trace::wording::command_label;
 use crate::paxos::{NodeId, Slot};
@@ -122,6 +122,7 @@ impl Overview {
             why: lines.join("\n"),
             violations: Vec::new(),
             routine_in: routine.map(|proposal| proposal.ballot),
+            has_request: proposals.iter().any(|proposal| proposal.content.request.is_some()),
         }
     }
 
@@ -152,7 +153,7 @@ impl Overview {
     fn origin(&self, slot: Slot, proposal: &Proposal, is_later: bool) -> String {
         let ballot = proposal.ballot;
         let leader = format!("node {}", ballot.node.0);
-        let value = quoted(&proposal.content.text);
+        let value = self.messages.name(&proposal.content);
         let Some(term) = self.term(proposal) else {
             return format!("In ballot {ballot}, {leader} proposed {value}.");
         };

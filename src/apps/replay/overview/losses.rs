@@ -90,11 +90,7 @@ impl Overview {
             }
         }
         if decisions.len() > 1 {
-            // The texts may look the same.
-            let name = |Proposal { content, .. }: &Proposal| match self.messages.line(content) {
-                Some(line) => format!("{} from line {line}", quoted(&content.text)),
-                None => quoted(&content.text),
-            };
+            let name = |decision: &Proposal| self.messages.name(&decision.content);
             let values: Vec<String> = decisions.into_iter().map(name).collect();
             self.losses.conflicts.push(format!("slot {slot} ({})", values.join(", and then ")));
         }

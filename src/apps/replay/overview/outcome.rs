@@ -119,6 +119,14 @@ impl SentMessages {
         self.0.get(content).map(|message| message.line)
     }
 
+    /// Returns the quoted text with its line in the script, because texts may look the same.
+    pub(super) fn name(&self, content: &Content) -> String {
+        match self.line(content) {
+            Some(line) => format!("{} from line {line}", quoted(&content.text)),
+            None => quoted(&content.text),
+        }
+    }
+
     pub(super) fn on_decision(&mut self, content: &Content) {
         if let Some(message) = self.0.get_mut(content) {
             message.is_decided = true;

@@ -1,4 +1,4 @@
-//! The table of slots, in which slots with the same history share a row.
+//! The table of slots, in which routine slots, and like slots without a request, share a row.
 
 use std::collections::VecDeque;
 
@@ -29,6 +29,9 @@ pub(super) struct SlotRow {
     /// The ballot of a routine slot: one that had a single, new proposal, and was decided by it.
     #[serde(skip)]
     pub(super) routine_in: Option<Ballot>,
+    /// Whether a client's request was proposed in the slot. Different requests can look the same.
+    #[serde(skip)]
+    pub(super) has_request: bool,
 }
 
 /// A broken guarantee of a slot, which the page shows from step `t` on.
@@ -54,7 +57,9 @@ impl SlotTable {
                 folded.last = row.last;
                 folded.last_value = row.value;
             }
-            Some(same) if same.value == row.value && same.why == row.why => same.last = row.last,
+            Some(same) if !row.has_request && same.value == row.value && same.why == row.why => {
+                same.last = row.last;
+            }
             _ => self.rows.push_back(row),
         }
         if let Some(ballot) = routine_in {

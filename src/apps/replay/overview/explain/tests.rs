@@ -148,6 +148,25 @@ fn a_long_run_keeps_the_slots_of_a_takeover() {
     assert!(rows[0].why.contains("had to propose"), "{rows:?}");
 }
 
+/// Fails if slots whose texts look the same share a row, with or without a script, or if a row
+/// lacks its line of the script.
+#[test]
+fn equal_messages_have_their_own_rows() {
+    let mut overview = Overview::new(3);
+    overview.expect_message(2, request(0), "a".to_owned());
+    overview.expect_message(3, request(1), "a".to_owned());
+    elect(&mut overview, ballot(0, 0), 0, &[]);
+    for slot in 0..4 {
+        vote(&mut overview, &[0, 1], &message(ballot(0, 0), slot, slot));
+    }
+    overview.explain_all();
+    let rows = &overview.table.rows;
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| row.last.0)), [0, 1, 2, 3]);
+    for (row, origin) in rows.iter().zip([" from line 2.", " from line 3.", ".", "."]) {
+        assert!(row.why.contains(&format!("proposed \u{201c}a\u{201d}{origin}")), "{row:?}");
+    }
+}
+
 /// Fails if a minority counts as a majority, or if the outcome misses an undecided slot, or names
 /// the wrong one of two equal messages.
 #[test]
