@@ -13,11 +13,11 @@ use crate::tools::audit::{FULLY_PROVED, Invariant};
 use crate::tools::load::storm::Acknowledgement;
 
 /// The messages in one store, as lines of the form `SLOT SENDER: text`.
-struct Disk {
+pub(super) struct Disk {
     store: String,
     decided: BTreeSet<String>,
     /// The decided messages, and those that the store holds only as a vote.
-    held: BTreeSet<String>,
+    pub(super) held: BTreeSet<String>,
 }
 
 /// Whether to print the number of messages on each disk.
@@ -82,7 +82,7 @@ pub(super) async fn run(
 }
 
 impl Disk {
-    fn read(program: &Path, folder: &Path, store: String) -> Result<Disk, Error> {
+    pub(super) fn read(program: &Path, folder: &Path, store: String) -> Result<Disk, Error> {
         let inspect = |flag: &str| -> Result<BTreeSet<String>, Error> {
             let output = program::run(program, folder, ["inspect", &store, flag])?;
             Ok(output.success("inspect")?.lines().map(str::to_owned).collect())

@@ -425,7 +425,7 @@ impl<'o> Live<'o> {
             sentence += &format!(" The check also starts {}.", harness::names(&down));
         }
         self.announce(fault_or_recovery(report.is_bad), sentence);
-        self.feed.prove(&report.headline(), &report.details);
+        self.feed.prove(&report.headline(), &report.details, report.is_bad);
         self.start_all()
     }
 

@@ -171,8 +171,8 @@ impl Feed {
     }
 
     /// Sends the result of the disk check to all tabs.
-    pub fn prove(&self, text: &str, details: &str) {
-        self.send(&json!({ "proof": { "text": text, "details": details } }));
+    pub fn prove(&self, text: &str, details: &str, is_bad: bool) {
+        self.send(&json!({ "proof": { "text": text, "details": details, "is_bad": is_bad } }));
     }
 
     fn send(&self, update: &serde_json::Value) {

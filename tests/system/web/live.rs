@@ -13,8 +13,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::timeout;
-use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use crate::support::browser::Browser;
 use crate::support::checkers::NEEDS;
@@ -49,6 +49,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::live::a_down_node_keeps_no_cut_links", needs, faults::down_links),
         test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
+        test("web::live::the_check_reports_messages_on_a_minority", on_minority),
         test("web::live::live_run_is_served_and_its_traces_replay", plays_traces),
     ]
 }
@@ -212,19 +213,8 @@ async fn wipes() -> Result<(), Failed> {
     let first = visitor.next().await.ok_or("no message")??;
     assert!(first.to_text()?.contains("\"may_press\":false"));
     drop(visitor);
-    let mut press = async |presses: &[&str], expected: &[&str]| {
-        for press in presses {
-            tab.send((*press).into()).await?;
-        }
-        let waiting = async {
-            let mut received = String::new();
-            while !expected.iter().all(|text| received.contains(text)) {
-                received += tab.next().await.ok_or("closed")??.to_text()?;
-            }
-            Ok::<_, Failed>(())
-        };
-        timeout(TIMEOUT, waiting).await.map_err(|_| format!("no news: {expected:?}"))?
-    };
+    let mut press =
+        async |presses: &[&str], expected: &[&str]| exchange(&mut tab, presses, expected).await;
     press(&[], &["is the leader. 5 of 5"]).await?;
     let kills = [r#"{"kill":2}"#, r#"{"kill":3}"#, r#"{"kill":4}"#];
     let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
@@ -234,6 +224,43 @@ async fn wipes() -> Result<(), Failed> {
     let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":3}"#];
     press(&wipes, &["3 of 5 disks are wiped"]).await?;
     live.end().await
+}
+
+/// Fails if the check is good news although a message is left on one disk of five, if it does not
+/// count that disk, or if it quotes the audit's "proved".
+async fn on_minority() -> Result<(), Failed> {
+    let live = Live::start()?;
+    let (mut tab, _) = connect_async(format!("ws://{}/socket", live.address)).await?;
+    exchange(&mut tab, &[], &["is the leader. 5 of 5"]).await?;
+    exchange(&mut tab, &[r#"{"kill":0}"#, r#"{"kill":4}"#], &["is the leader. 3 of 5"]).await?;
+    exchange(&mut tab, &[r#""send_one""#], &["Your message is decided"]).await?;
+    let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":2}"#, r#""check""#];
+    let received = exchange(&mut tab, &wipes, &[r#"{"proof":"#]).await?;
+    let result: Value = serde_json::from_str(received.lines().last().ok_or("no result")?)?;
+    assert_eq!(result["proof"]["is_bad"], true, "{result}");
+    let text = result.to_string();
+    assert!(text.contains("on only 1 of the 5 disks") && !text.contains("proved"), "{text}");
+    live.end().await
+}
+
+/// Sends commands, and waits for all of these texts. Returns the demo's messages, one a line.
+async fn exchange(
+    tab: &mut WebSocketStream<MaybeTlsStream<tokio::net::TcpStream>>,
+    presses: &[&str],
+    expected: &[&str],
+) -> Result<String, Failed> {
+    for press in presses {
+        tab.send((*press).into()).await?;
+    }
+    let waiting = async {
+        let mut received = String::new();
+        while !expected.iter().all(|text| received.contains(text)) {
+            received += tab.next().await.ok_or("closed")??.to_text()?;
+            received.push('\n');
+        }
+        Ok::<_, Failed>(received)
+    };
+    timeout(TIMEOUT, waiting).await.map_err(|_| format!("no news: {expected:?}"))?
 }
 
 fn click(browser: &Browser, text: &str) -> Result<(), Failed> {

@@ -1,9 +1,12 @@
 //! The button "Check the disks": audits the stores that exist, and sums up the result.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Deserialize;
 
+use super::NODES;
+use crate::apps::demo::final_check::Disk;
 use crate::apps::demo::proof::{self, ACKNOWLEDGED};
 use crate::apps::demo::{Error, harness, program};
 use crate::apps::master::counted;
@@ -11,8 +14,8 @@ use crate::storage::wal::Store;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
 
-/// The audit's counts of the acknowledged messages.
-#[derive(Debug, Deserialize)]
+/// The counts of the acknowledged messages.
+#[derive(Debug, Default, Deserialize)]
 struct Found {
     #[serde(rename = "acknowledged")]
     on_majority: u64,
@@ -21,13 +24,16 @@ struct Found {
     unchecked: u64,
     #[serde(rename = "acknowledged_missing")]
     missing: u64,
+    /// For each number of disks below a majority, the number of messages that only so many hold.
+    #[serde(skip)]
+    on_minority: BTreeMap<usize, u64>,
 }
 
 /// What the page shows of a check.
 pub(super) struct Report {
     /// The result in a sentence or two.
     pub(super) result: String,
-    /// Whether the check has failed, or has found a loss.
+    /// Whether the check has failed, or has found messages that no majority holds.
     pub(super) is_bad: bool,
     /// Whether the details have the audit's table.
     has_table: bool,
@@ -77,11 +83,11 @@ fn try_run(
     };
     if stores.is_empty() {
         let missing = acknowledged.len() as u64;
-        let found = Found { on_majority: 0, unchecked: missing, missing };
+        let found = Found { unchecked: missing, missing, ..Found::default() };
         let result = found.summary() + &empty;
         return Ok(Report {
             result,
-            is_bad: missing > 0,
+            is_bad: found.is_bad(),
             has_table: false,
             details: String::new(),
         });
@@ -96,12 +102,22 @@ fn try_run(
     let printed = audit(&[])?;
     let details = format!("$ indelible {command}\n{}{}", printed.out, printed.err);
     // The audit reports no counts if it finds a violation.
-    let Ok(found) = serde_json::from_str::<Found>(&audit(&["--json"])?.out) else {
+    let Ok(mut found) = serde_json::from_str::<Found>(&audit(&["--json"])?.out) else {
         return Ok(Report::failed(details));
     };
-    let details = if found.missing > 0 {
-        // The audit's verdict, in its last line, is "inconclusive": a store that was not passed
-        // could hold the messages. The demo knows that no other store exists.
+    if found.unchecked > found.missing {
+        let read = |store| Disk::read(program, cluster.folder(), store);
+        let disks = stores.into_iter().map(read).collect::<Result<Vec<Disk>, Error>>()?;
+        for line in acknowledged.iter().map(Acknowledgement::line) {
+            let copies = disks.iter().filter(|disk| disk.held.contains(&line)).count();
+            if (1..cluster.cluster().quorum()).contains(&copies) {
+                *found.on_minority.entry(copies).or_default() += 1;
+            }
+        }
+    }
+    let details = if found.is_bad() {
+        // The audit's verdict, in its last line, assumes that a store which was not passed could
+        // hold the messages. The demo knows that no other store exists.
         let tables = printed.out.trim_end().rsplit_once('\n').map_or("", |(tables, _)| tables);
         format!("$ indelible {command}\n{}", tables.trim_end())
     } else if printed.ok {
@@ -110,26 +126,40 @@ fn try_run(
         return Ok(Report::failed(details));
     };
     let result = found.summary() + &empty;
-    Ok(Report { result, is_bad: found.missing > 0, has_table: true, details })
+    Ok(Report { result, is_bad: found.is_bad(), has_table: true, details })
 }
 
 impl Found {
-    /// Returns the result as a sentence that claims only what the audit has seen.
+    fn is_bad(&self) -> bool {
+        self.missing > 0 || !self.on_minority.is_empty()
+    }
+
+    /// Returns the result in words that claim only what the check has seen.
     fn summary(&self) -> String {
+        let Found { on_majority, unchecked, missing, .. } = *self;
         let messages = |count| counted(count, "acknowledged message");
-        let found = messages(self.on_majority);
-        match *self {
-            Found { unchecked: 0, .. } => {
-                format!("Nothing was lost: found {found} on a majority of the disks.")
-            }
-            Found { missing: 0, unchecked, .. } => format!(
+        let found = messages(on_majority);
+        let all = messages(on_majority + unchecked);
+        let group = |(disks, count): (&usize, &u64)| {
+            let are = if *count == 1 { "is" } else { "are" };
+            format!("{count} {are} on only {disks} of the {NODES} disks")
+        };
+        let at_risk = Vec::from_iter(self.on_minority.iter().map(group)).join(", and ");
+        if missing > 0 {
+            let lost = format!("Data was lost: no disk has {missing} of the {all}.");
+            if at_risk.is_empty() { lost } else { format!("{lost} Of the others, {at_risk}.") }
+        } else if !at_risk.is_empty() {
+            format!(
+                "Data is at risk: of the {all}, {at_risk}. A message is safe only on a majority of \
+                 the disks."
+            )
+        } else if unchecked > 0 {
+            format!(
                 "Found {found} on a majority of the disks. Another {unchecked} could not be \
                  checked; the audit gives the reason."
-            ),
-            Found { missing, unchecked, on_majority } => format!(
-                "Data was lost: no disk has {missing} of the {}.",
-                messages(on_majority + unchecked)
-            ),
+            )
+        } else {
+            format!("Nothing was lost: found {found} on a majority of the disks.")
         }
     }
 }
@@ -138,13 +168,30 @@ impl Found {
 mod tests {
     use super::*;
 
+    fn found(unchecked: u64, missing: u64, on_minority: &[(usize, u64)]) -> Found {
+        let on_minority = on_minority.iter().copied().collect();
+        Found { on_majority: 2, unchecked, missing, on_minority }
+    }
+
     /// Fails if unchecked messages are reported as found, as not lost, or as lost.
     #[test]
     fn summary_claims_a_majority_only_for_found_messages() {
-        let summary = |unchecked, missing| Found { on_majority: 2, unchecked, missing }.summary();
+        let summary = |unchecked, missing| found(unchecked, missing, &[]).summary();
         let found = "2 acknowledged messages on a majority of the disks.";
         assert_eq!(summary(0, 0), format!("Nothing was lost: found {found}"));
         assert!(summary(5, 0).starts_with(&format!("Found {found} Another 5 could not be")));
         assert_eq!(summary(5, 3), "Data was lost: no disk has 3 of the 7 acknowledged messages.");
+    }
+
+    /// Fails if messages on a minority of the disks are good news, or if a loss hides them.
+    #[test]
+    fn messages_on_a_minority_are_reported_with_their_disks() {
+        let at_risk = found(5, 0, &[(1, 4), (2, 1)]);
+        let expected = "Data is at risk: of the 7 acknowledged messages, 4 are on only 1 of the 5 \
+                        disks, and 1 is on only 2 of the 5 disks.";
+        assert!(at_risk.summary().starts_with(expected), "{at_risk:?}");
+        assert!(at_risk.is_bad() && !found(0, 0, &[]).is_bad());
+        let with_loss = found(5, 3, &[(1, 2)]).summary();
+        assert!(with_loss.ends_with("messages. Of the others, 2 are on only 1 of the 5 disks."));
     }
 }

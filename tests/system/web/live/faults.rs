@@ -46,7 +46,7 @@ pub(super) async fn check() -> Result<(), Failed> {
     check_disks(&browser)?;
     browser.sees("dialog p", "The disk of node 2 is empty.")?;
     browser.sees("dialog p", "on a majority of the disks")?;
-    browser.sees("dialog pre", "4 stores of 5 members")?;
+    browser.sees("dialog pre", "node-0 node-1 node-3 node-4")?;
     click(&browser, "Close")?;
     browser.sees("#news", "is the leader. 5 of 5")?;
 
@@ -62,6 +62,7 @@ pub(super) async fn check() -> Result<(), Failed> {
     browser.wait_for(
         r"/no disk has [1-9]\d* of the/.test(document.querySelector('dialog').innerText)",
     )?;
+    browser.sees("dialog .bad", "Data was lost")?;
     let shown = browser.run("return document.querySelector('dialog').innerText")?.to_string();
     assert!(shown.contains("LINES") && !shown.contains("inconclusive"), "{shown}");
     drop(browser);
