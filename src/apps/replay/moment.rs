@@ -88,6 +88,9 @@ pub struct Sent {
     /// The ballot of the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ballot: Option<String>,
+    /// The last slot that the message proposes, votes for or delivers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot: Option<Slot>,
 }
 
 /// The state of a node.
@@ -128,7 +131,13 @@ pub struct Cell(pub Slot, pub Option<String>, pub String);
 impl Sent {
     pub(super) fn of(id: u64, to: NodeId, message: &MessageSummary) -> Sent {
         let ballot = message.ballot.map(|ballot| ballot.to_string());
-        Sent { id, to, label: narration::label(message), ballot }
+        let slot = match (&*message.kind, message.slots) {
+            ("Accept" | "Accepted" | "CatchUp", Some((first, end))) if first < end => {
+                Some(Slot(end.0 - 1))
+            }
+            _ => None,
+        };
+        Sent { id, to, label: narration::label(message), ballot, slot }
     }
 }
 

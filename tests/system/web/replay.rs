@@ -98,8 +98,11 @@ fn predicts() -> Result<(), Failed> {
     browser.click("#predict")?;
     browser.click("#on")?;
     browser.wait_for(&format!("{shown} === 2"))?;
-    browser.press("h")?;
-    browser.wait_for(&format!("{shown} === steps.children.length"))?;
+    for (key, count) in [("h", "steps.children.length"), ("H", "2")] {
+        browser.press(key)?;
+        browser.wait_for(&format!("{shown} === {count}"))?;
+    }
+    browser.click("#predict")?;
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
     browser.check_accessibility()?;

@@ -23,7 +23,10 @@ fn fold(slots: u64, notable_slot: u64) -> Vec<Value> {
         let cells = vec![Cell(Slot(slot), Some("0.0".to_owned()), format!("m{slot}"))];
         let frame = (slot == 0).then(|| moment(0, What::Frame(vec![node.clone(); 2])));
         let round = frame.into_iter().chain([
-            moment(0, What::Sent(Sent { id: slot, to: NodeId(1), label, ballot: None })),
+            moment(
+                0,
+                What::Sent(Sent { id: slot, to: NodeId(1), label, ballot: None, slot: None }),
+            ),
             moment(1, What::Got(slot)),
             moment(1, What::Wrote(Contents { cells, ..Contents::default() })),
             moment(2, What::Synced {}),

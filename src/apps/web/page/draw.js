@@ -53,6 +53,9 @@ function drawGrid(table, cluster, slots, colour, { buttons = () => [], violation
   for (const slot of slots) head.append(make("th", { className: "slot", scope: "col", textContent: slot }));
   const rows = cluster.nodes.map((node, id) => {
     const cells = slots.map(slot => drawCell(cellOf(node, slot), colour));
+    // The row of a disk that lags far behind would look like that of an empty disk.
+    const last = writtenEnd(node) - 1;
+    if (last >= 0 && last < slots[0]) cells[0].append(make("span", { className: "behind", textContent: `◂ ends at slot ${last}` }));
     return make("tr", { className: `${node.role} ${colour(node.disk.promised)}` }, drawNode(node, id, buttons(id)), ...cells);
   });
   const majority = Math.floor(cluster.nodes.length / 2) + 1;
@@ -83,6 +86,7 @@ function drawNode(node, id, buttons) {
 }
 
 function drawCell({ is, ballot, value }, colour) {
+  if (is === "omitted") return make("td", { className: is, textContent: is, title: "This step records only the newest slots of each disk." });
   // A cell cuts a long value, so its title has the whole.
   const title = [value, STATES[is]].filter(text => text).join("\n");
   const cell = make("td", { className: `${is} ${colour(ballot)}`, textContent: value || ballot, title });
@@ -91,7 +95,7 @@ function drawCell({ is, ballot, value }, colour) {
   return cell;
 }
 
-/** Draws the tables of leaders and slots. `link` returns a text as a link to a step, if the page has the step. */
+/** Draws the tables of leaders and slots. `link` returns a text as a link to a step and a slot, if the page has the step. */
 function drawOverview(termsBody, slotsBody, { terms, slots }, colour, link) {
   const cell = (...children) => make("td", {}, ...children);
   const head = child => make("th", { scope: "row" }, child);
@@ -99,7 +103,7 @@ function drawOverview(termsBody, slotsBody, { terms, slots }, colour, link) {
   termsBody.replaceChildren(...terms.map(({ t, node, ballot, from, until, why }) =>
     make("tr", {}, head(link(`node ${node}`, t)), cell(chip(ballot, ballot)), cell(from), cell(until), cell(why))));
   slotsBody.replaceChildren(...slots.map(({ t, first, last, value, last_value, ballot, violations, why }) => make("tr", {},
-    head(link(first === last ? `${first}` : `${first} to ${last}`, t)),
+    head(link(first === last ? `${first}` : `${first} to ${last}`, t, first)),
     cell(value === null ? "not decided" : chip(value, ballot), ...last_value === null ? [] : [" to ", chip(last_value, ballot)],
       ...violations.slice(-1).map(({ text }) => make("p", { className: "disagreement", textContent: text }))),
     cell(why))));

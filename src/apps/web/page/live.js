@@ -20,9 +20,13 @@ let slowUntil;
 let now = { nodes: [], may_press: false, rate: 1, is_lossy: false, news: "", is_bad: false };
 
 function press(what) {
+  if (socket.readyState !== WebSocket.OPEN) {
+    ask({ text: "That button had no effect, because the page is disconnected from the demo." }, "Close");
+    return;
+  }
   if (what === "send_one") KEYS.End();
   setSlow(what === "send_one" ? 0 : undefined);
-  if (now.may_press && socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(what));
+  if (now.may_press) socket.send(JSON.stringify(what));
 }
 
 const button = (text, what, properties = {}) =>
@@ -58,6 +62,9 @@ document.body.classList.add("live");
 // A copy may lack the step of the event, so this precedes the player's listener.
 $("key-list").addEventListener("click", ({ target }) => target.matches("button") && showsCopy() && listRecording(), true);
 $("key-list").addEventListener("click", ({ target }) => target.matches("button") && follow(false));
+
+// The next step would move the window of slots back.
+$("slot-window").addEventListener("click", ({ target }) => target.matches("button") && follow(false));
 
 function drawBreaks() {
   const toggle = (text, what, isOn) => button(text, what, { ariaPressed: String(isOn) });
@@ -102,25 +109,26 @@ function drawNews() {
 }
 
 /** Shows a text with buttons. Resolves to the value of the button. */
-function ask(text, details, ...choices) {
+function ask({ text, details, is_bad }, ...choices) {
   const buttons = choices.map(choice =>
     make("button", { className: "quiet", value: choice, textContent: choice, autofocus: choice === "Cancel" }));
   const form = make("form", { method: "dialog" }, ...buttons);
-  dialog.replaceChildren(make("p", { textContent: text }), ...details ? [make("pre", { textContent: details, tabIndex: 0 })] : [], form);
+  const headline = make("p", { className: is_bad ? "bad" : "", textContent: text });
+  dialog.replaceChildren(headline, ...details ? [make("pre", { textContent: details, tabIndex: 0 })] : [], form);
   if (!dialog.open) dialog.showModal();
   return new Promise(resolve => dialog.addEventListener("close", () => resolve(dialog.returnValue), { once: true }));
 }
 
 check.addEventListener("click", async () => {
   dialog.returnValue = "";
-  const answer = await ask("This kills all nodes, audits their disks, and then starts all five nodes.", "", "Check", "Cancel");
+  const answer = await ask({ text: "This kills all nodes, audits their disks, and then starts all five nodes." }, "Check", "Cancel");
   if (answer === "Check") press("check");
 });
 
 save.addEventListener("click", event => {
   if (socket.readyState === WebSocket.OPEN) return;
   event.preventDefault();
-  ask("Cannot save this run, because the page is disconnected from the demo. A run can be saved only while the demo is running.", "", "Close");
+  ask({ text: "Cannot save this run, because the page is disconnected from the demo. A run can be saved only while the demo is running." }, "Close");
 });
 
 function follow(isOn) {
@@ -252,7 +260,7 @@ function receive({ all, more, omitted, state, proof, key_events }) {
     drawBreaks();
     redraw();
   }
-  if (proof) ask(proof.text, proof.details, "Close");
+  if (proof) ask(proof, "Close");
 }
 
 /** The key that gives the buttons. */

@@ -2,6 +2,9 @@
 //
 // `src/apps/replay/moment.rs` explains the moments. Everything that happens at the same time is a step.
 
+/** The number of slots that a frame or a write has of each disk: `SLOTS_SHOWN` in `traced_disk.rs`. */
+const SLOTS_RECORDED = 40;
+
 /**
  * Reads JSON lines. Returns the scenes, each with its steps. A scene that breaks a rule also has the
  * steps of the `correct` run, and the step of its `disagreement`. A real run may have an `overview`,
@@ -149,8 +152,28 @@ function cellOf(node, slot) {
   const cell = node.disk.cells.get(slot);
   if (cell) return { is: slot < node.decided ? "decided" : "accepted", ...cell };
   if (slot < node.disk.trimmed) return { is: "trimmed", ballot: null, value: "" };
-  const isHole = [...node.disk.cells.keys()].some(other => other > slot);
-  return { is: isHole ? "hole" : "free", ballot: null, value: "" };
+  if (slot < writtenEnd(node) - SLOTS_RECORDED) return { is: "omitted", ballot: null, value: "" };
+  return { is: slot < endOf(node.disk) ? "hole" : "free", ballot: null, value: "" };
+}
+
+/** The slot after the last one that a disk holds. */
+const endOf = disk => Math.max(disk.trimmed, ...[...disk.cells.keys()].map(slot => slot + 1));
+
+/** The slots that a node has written but not fsynced. */
+const unsyncedSlots = node => (node.writing ?? node.doubtful)?.cells.map(([slot]) => slot) ?? [];
+
+/** The slot after the last one that a node has written, with or without an fsync. */
+const writtenEnd = node => Math.max(endOf(node.disk), ...unsyncedSlots(node).map(slot => slot + 1));
+
+/** The last slot that a step writes, fsyncs, decides or has a message about; -1 if there is none. */
+function slotInPlay(steps, { messages }, index) {
+  const slotsOfMoment = moment => {
+    if ("wrote" in moment) return moment.wrote.cells.map(([slot]) => slot);
+    if ("synced" in moment) return unsyncedSlots(clusterAt(steps, index - 1).nodes[moment.n] ?? {});
+    return "decided" in moment ? [moment.decided - 1] : [];
+  };
+  const own = messages.filter(({ from, to }) => from === index || to === index);
+  return Math.max(-1, ...steps[index].moments.flatMap(slotsOfMoment), ...own.map(({ slot }) => slot ?? -1));
 }
 
 /** The disks that a moment shows, or the changes to them. */
@@ -202,8 +225,8 @@ function linesOf(steps) {
           else if (!isWriting) Object.assign(open(waits, id) ?? {}, { to: index, isDone: true });
         });
       } else if ("sent" in moment) {
-        const { id, to, label, ballot } = moment.sent;
-        messages.set(id, { sender: node, receiver: to, label, ballot, from: index, to: null, isLost: false });
+        const { id, to, label, ballot, slot } = moment.sent;
+        messages.set(id, { sender: node, receiver: to, label, ballot, slot, from: index, to: null, isLost: false });
       } else if ("got" in moment || "lost" in moment) {
         // The page of a long run may begin after the sending.
         const message = messages.get(moment.got ?? moment.lost) ?? {};

@@ -3,12 +3,18 @@
 const $ = id => document.getElementById(id);
 const scenes = readScenes($("run").textContent);
 const COLOURS = 4, SLOTS_MIN = 4, SLOTS_MAX = 14;
+/** The number of cells with texts that fit a phone. */
+const PHONE_SLOTS = 3;
 /** With more nodes, the rows are low, so that a laptop shows the disks and the arrows together. */
 const ROOMY_NODES_MAX = 5;
 /** Browsers refuse to change the address more often. */
 const ADDRESS_INTERVAL_MS = 350;
 
 let scene, index, slots, lines, timer, addressTimer, ballots = [];
+/** The slot that the reader has asked to see, and the step at which. */
+let wanted = {};
+/** Describes the columns for which the grid was last scrolled. */
+let scrolledFor;
 // The live view puts buttons beside the nodes, and follows what they do.
 let buttonsOf, onVisit = keepAddress;
 
@@ -21,8 +27,8 @@ let shownHash = location.hash;
 /** Opens the scene and the step that the address names: `#SCENE` or `#SCENE/STEP`. */
 function openScene() {
   shownHash = location.hash;
-  const [wanted, number] = location.hash.slice(1).split("/");
-  const at = Math.max(0, scenes.findIndex(({ name }) => name === wanted));
+  const [sceneName, number] = location.hash.slice(1).split("/");
+  const at = Math.max(0, scenes.findIndex(({ name }) => name === sceneName));
   scene = scenes[at];
   ballots = [];
   $("title").textContent = scene.title;
@@ -69,8 +75,8 @@ function openExtras() {
   if (!overview) return;
   // A folded step has the number of the first step that it stands for.
   const indexOf = t => steps.findLastIndex(step => step.t <= t);
-  const link = (textContent, t) => t >= steps[0].t
-    ? make("button", { type: "button", className: "link", textContent, title: "Go to this step", onclick: () => visit(indexOf(t)) })
+  const link = (textContent, t, slot) => t >= steps[0].t
+    ? make("button", { type: "button", className: "link", textContent, title: "Go to this step", onclick: () => visit(indexOf(t), slot) })
     : textContent;
   drawOverview($("terms"), $("slots"), overview, colour, link);
   $("cut").hidden = steps[0].t <= 1 && !overview.is_cut;
@@ -145,8 +151,10 @@ function show(number) {
   index = Math.max(0, Math.min(number, scene.steps.length - 1));
   const cluster = clusterAt(scene.steps, index), step = scene.steps[index];
   document.body.classList.toggle("crowded", cluster.nodes.length > ROOMY_NODES_MAX);
-  const shown = slotsToShow(cluster), isLost = step.t >= scene.disagreement?.t;
+  if (wanted.step !== step) wanted = {};
+  const { shown, focus, end } = slotsToShow(cluster), isLost = step.t >= scene.disagreement?.t;
   drawGrid($("grid"), cluster, shown, colour, { buttons: buttonsOf, violation: slot => violationOf(scene, slot, step.t) });
+  drawWindow(shown, focus, end);
   $("verdict").hidden = !isLost;
   $("verdict").textContent = isLost ? scene.disagreement.sentence : "";
   if (scene.correct) {
@@ -167,19 +175,40 @@ function show(number) {
   $("steps").children[index].scrollIntoView({ block: "center" });
 }
 
-/** All slots of a short scene; of a long one those that were written last. */
+/**
+ * Returns the slots to show, the one among them that matters most, and the end of all slots. A long
+ * scene shows the slots that were written last, unless the step or the reader needs an earlier one.
+ */
 function slotsToShow(cluster) {
-  if (scene.correct) return Array.from({ length: Math.min(slots, SLOTS_MAX) }, (_, at) => at);
+  const range = (first, length) => Array.from({ length }, (_, at) => first + at);
+  if (scene.correct) return { shown: range(0, Math.min(slots, SLOTS_MAX)), focus: 0, end: 0 };
   // A real run has many slots, and as many as fit are enough. Cells with texts are wide.
   const textWidth = document.body.matches(".crowded") ? 168 : 120;
   const width = scene.overview ? textWidth : 56, spare = scene.overview ? 0 : 2;
   const isTimed = document.body.classList.contains("timed"), who = $("grid").querySelector("thead td");
   const fitting = Math.floor(($("grid").parentElement.clientWidth - (who?.offsetWidth ?? 170) - 12) / width);
-  const most = isTimed ? Math.max(SLOTS_MIN, Math.min(SLOTS_MAX, fitting)) : SLOTS_MAX;
+  const most = isTimed ? Math.max(PHONE_SLOTS, Math.min(SLOTS_MAX, fitting)) : SLOTS_MAX;
   const count = Math.min(Math.max(slots, SLOTS_MIN), most);
-  const last = Math.max(0, ...cluster.nodes.flatMap(node => [...node.disk.cells.keys()]));
-  const first = Math.max(0, Math.min(last + 1 + spare, Math.max(slots, SLOTS_MIN)) - count);
-  return Array.from({ length: count }, (_, at) => first + at);
+  const inPlay = slotInPlay(scene.steps, lines, index);
+  const end = Math.max(1, inPlay + 1, ...cluster.nodes.map(writtenEnd));
+  const focus = wanted.slot ?? (inPlay < 0 ? end - 1 : inPlay);
+  const lastPage = Math.max(0, Math.min(end + spare, Math.max(slots, SLOTS_MIN, end)) - count);
+  // A step may be about several slots, so the ones before its last are more useful than those after.
+  const first = focus < lastPage ? wanted.slot ?? Math.max(0, focus + 1 - count) : Math.max(lastPage, focus + 1 - count);
+  return { shown: range(first, count), focus, end };
+}
+
+/** Sets the buttons that move the window of slots, and scrolls a narrow grid to the slot `focus`. */
+function drawWindow(shown, focus, end) {
+  const [first] = shown, count = shown.length;
+  Object.assign($("earlier-slots"), { disabled: first === 0, value: Math.max(0, first - count) });
+  Object.assign($("later-slots"), { disabled: first + count >= end, value: Math.min(first + count, end - count) });
+  // The live view redraws all the time, which must not undo the reader's own scrolling.
+  const frame = $("grid").parentElement, columns = [first, focus, frame.clientWidth].join();
+  if (columns === scrolledFor) return;
+  scrolledFor = columns;
+  const column = $("grid").querySelectorAll("thead th")[focus - first];
+  frame.scrollLeft = column.offsetLeft + column.offsetWidth + 8 - frame.clientWidth;
 }
 
 const readingTime = ({ note, text }) => 700 + 45 * (note.length + text.length);
@@ -217,8 +246,10 @@ function revealStep() {
   if (!narrow.matches) $("diagram").scrollIntoView({ block: "nearest" });
 }
 
-function visit(number) {
+/** Shows a step. `slot` is a slot that must be in view there. */
+function visit(number, slot) {
   stop();
+  wanted = { step: scene.steps[number], slot };
   show(number);
   revealStep();
   onVisit();
@@ -253,14 +284,22 @@ document.addEventListener("keydown", event => {
   // Buttons and the slider have keys of their own. A presenter's remote sends PageUp and PageDown.
   const isOfSlider = event.target === $("track") && !event.key.startsWith("Page");
   const isOwn = event.key === " " ? event.target.matches("button") : isOfSlider;
-  if (isOwn || event.altKey || event.ctrlKey || event.metaKey || !(event.key in KEYS)) return;
+  const key = event.key.length === 1 ? event.key.toLowerCase() : event.key;
+  if (isOwn || event.altKey || event.ctrlKey || event.metaKey || !(key in KEYS)) return;
   event.preventDefault();
-  KEYS[event.key]();
+  KEYS[key]();
 });
 $("back").addEventListener("click", () => go(-1));
 $("on").addEventListener("click", () => go(1));
 $("play").addEventListener("click", () => KEYS[" "]());
 $("track").addEventListener("input", () => go(Number($("track").value) - index));
+for (const button of $("slot-window").children) {
+  button.addEventListener("click", () => {
+    stop();
+    wanted = { step: scene.steps[index], slot: Number(button.value) };
+    show(index);
+  });
+}
 $("predict").addEventListener("click", togglePredicting);
 $("contents").addEventListener("click", () => toggleContents(!$("scenes").classList.contains("open")));
 window.addEventListener("hashchange", openScene);

@@ -142,11 +142,14 @@ pub(super) async fn saved_run() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the link that saves the run is silent after the demo has stopped.
+/// Fails if a button, or the link that saves the run, is silent after the demo has stopped.
 pub(super) async fn failed_save() -> Result<(), Failed> {
     let (live, browser) = open()?;
     live.end().await?;
     browser.sees("#news", "Disconnected from the demo.")?;
+    click(&browser, "Kill all")?;
+    browser.sees("dialog p", "That button had no effect")?;
+    click(&browser, "Close")?;
     browser.click("header a")?;
     browser.sees("dialog p", "Cannot save this run")
 }

@@ -198,7 +198,7 @@ pub(super) async fn death_first() -> Result<(), Failed> {
 pub(super) async fn space() -> Result<(), Failed> {
     const LEFT: char = '\u{e012}';
     let (live, browser) = open()?;
-    for (keys, next) in [("4k", "Start"), ("s", "Kill")] {
+    for (keys, next) in [("4k", "Start"), ("S", "Kill")] {
         browser.press(keys)?;
         browser.sees(&format!("[aria-label='{next} node 4']"), next)?;
     }

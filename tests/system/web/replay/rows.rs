@@ -1,4 +1,4 @@
-//! Tests that a node's row in a replay shows only colors and labels that apply to it.
+//! Tests that a node's row in a replay shows the right slots, colors and labels.
 
 use libtest_mimic::{Failed, Trial};
 use serde_json::json;
@@ -9,7 +9,9 @@ use crate::support::need::{self, Need};
 const NEEDS: &[Need] = &[Need::Browser, Need::Program("chromedriver")];
 
 pub(super) fn tests() -> Vec<Trial> {
+    const DISK_FAULTS: &[Need] = &[Need::SeccompListener, NEEDS[0], NEEDS[1]];
     vec![
+        need::test("web::replay::rows::the_slot_in_play_is_in_view", DISK_FAULTS, slot_in_play),
         need::test("web::replay::rows::a_fetched_cell_has_no_ballot_color", NEEDS, fetched_cell),
         need::test("web::replay::rows::a_down_node_keeps_no_cut_links", NEEDS, cut_links),
     ]
@@ -48,5 +50,48 @@ fn cut_links() -> Result<(), Failed> {
     assert_eq!(replay.text("#grid .cut")?, "");
     replay.go_to("printText cut")?;
     assert_eq!(replay.text("#grid tbody tr:last-child .cut")?, "no link to nodes 0, 1");
+    Ok(())
+}
+
+/// Node 2 holds two slots, and slot 8 is written but never fsynced. Fails if the grid omits the
+/// unsynced cells, if node 2 looks empty, if a step or a click in the table leaves its slot out of
+/// view, or if the reader cannot move the window.
+fn slot_in_play() -> Result<(), Failed> {
+    let send = |numbers: std::ops::Range<u32>| -> String {
+        numbers.map(|number| format!("sendMessage 0 m{number}\nallClear\n")).collect()
+    };
+    let replay = Replay::of(&format!(
+        "trackDisks\nstart 3 1\n{}crashServer 2\n{}stallDisk 0 1\n{}",
+        send(0..2),
+        send(2..8),
+        send(8..9)
+    ))?;
+    let browser = &replay.browser;
+    let phone = json!({ "width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": true });
+    browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
+    let is_in_view = |slot: u32| {
+        browser.wait_for(&format!(
+            "[...grid.querySelectorAll('thead th')].some(it => {{
+                const {{ left, right }} = it.getBoundingClientRect();
+                const names = grid.querySelector('.who').getBoundingClientRect();
+                return it.textContent === '{slot}' && left >= names.right && right <= innerWidth;
+            }})"
+        ))
+    };
+    is_in_view(8)?;
+    assert_eq!(replay.text("#grid .wrote")?.matches("0: m8").count(), 2);
+    assert_eq!(replay.text("#grid .behind")?, "◂ ends at slot 1");
+
+    for slot in [3, 0] {
+        browser.click("#earlier-slots")?;
+        is_in_view(slot)?;
+    }
+    assert_eq!(replay.text("#grid .down td")?.matches("0: m").count(), 2);
+    browser.click("#later-slots")?;
+    is_in_view(5)?;
+    for slot in [6, 0, 8] {
+        browser.click(&format!("#slots tr:nth-child({}) button", slot + 1))?;
+        is_in_view(slot)?;
+    }
     Ok(())
 }
