@@ -94,13 +94,20 @@ impl Backend for RoomClient {
     fn check_name<'a>(&'a self, hub: &'a Hub, by: Actor, claims: bool) -> NameCheck<'a> {
         Box::pin(async move {
             let name = by.name.clone();
-            let outcome = match by.proof {
-                Proof::Secret(_) if !claims => self.identify(by).await,
-                _ => self.claim(by).await,
+            let is_browser = matches!(by.proof, Proof::Secret(_));
+            let reserved = name_refusal::reserved_name(&name).filter(|_| is_browser && claims);
+            // A browser that already owns a reserved name keeps it.
+            let outcome = if is_browser && (!claims || reserved.is_some()) {
+                self.identify(by).await
+            } else {
+                self.claim(by).await
             };
-            match outcome {
-                Ok(member) => Ok(Some(member)),
-                Err(error) => {
+            match (outcome, reserved) {
+                (Ok(member), _) => Ok(Some(member)),
+                (Err(Error::Refused(_)), Some(reserved)) => Err(format!(
+                    "The name “{reserved}” is reserved for programs. Choose a different name."
+                )),
+                (Err(error), _) => {
                     Err(name_refusal::explain(self, name, error, hub.has_moderator()).await)
                 }
             }

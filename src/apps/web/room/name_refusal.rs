@@ -16,6 +16,17 @@ const TAKEN: &str = "This name is already taken. Choose a different name. If the
 
 const ASK_MODERATOR: &str = " You can also ask a moderator to free up the name.";
 
+/// The names under which the manual's `chat` commands post, and the HTTP API by default. Neither
+/// can prove that it owns its name, so a browser's claim would lock both out.
+const RESERVED_NAMES: [&str; 2] = ["terminal", "api"];
+
+/// Returns the reserved name that the nodes would treat as equal to this one, if any.
+pub(super) fn reserved_name(name: &Name) -> Option<&'static str> {
+    RESERVED_NAMES.into_iter().find(|reserved| {
+        name.folded == reserved.as_bytes() || look_alike(reserved.as_bytes(), &name.shown)
+    })
+}
+
 /// Returns the text for a person who has asked for this name.
 pub(super) async fn explain(
     room: &RoomClient,

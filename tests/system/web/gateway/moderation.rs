@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::room::{MODERATED, member, moderator};
 use super::tab::Web;
 use super::{assert_says, running};
-use crate::support::test;
+use crate::support::{Run, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -16,7 +16,23 @@ pub(super) fn tests() -> Vec<Trial> {
         test("web::gateway::a_vote_and_a_block_outlast_a_sign_out", signed_out),
         test("web::gateway::user_with_a_long_login_can_post", long_login),
         test("web::gateway::a_room_without_moderation_names_the_setting", not_enabled),
+        test("web::gateway::a_browser_cannot_take_the_names_of_programs", reserved_names),
     ]
+}
+
+/// Fails if a browser can claim a name, or a look-alike of it, that the manual's commands use, or
+/// if a longer name is rejected too.
+async fn reserved_names() -> Result<(), Failed> {
+    let cluster = running(Cluster::with_all_services).await?;
+    let web = Web::of(&[&cluster], "")?;
+    let mut ann = member(&web, "ann").await?;
+    for name in ["terminal", "api", "A P I", "termina1", "\u{430}pi"] {
+        let you = ann.call(json!({ "name": name }), "you").await?;
+        assert_eq!(you["name"], "ann", "{name}");
+        assert_says(&you["sorry"], "is reserved for programs");
+    }
+    assert_eq!(ann.call(json!({ "name": "apis" }), "you").await?["name"], "apis");
+    cluster.command("chat --name=terminal").run_with("hello\n")?.success().map(drop)
 }
 
 /// Fails if the response names only the flag, which users of Compose and systemd do not set.
