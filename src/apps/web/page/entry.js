@@ -41,8 +41,8 @@ export class Entry {
     this.room = {};
     /** The last report of the gateway; until then, what the browser remembers. */
     this.you = { name: browser.get("name"), moderator: Boolean(browser.get("moderator")) };
-    /** The name that waits for its answer. A first name outlasts a reload, as its messages do. */
-    this.claim = this.you.name ? null : tab.get("claim");
+    /** The name that waits for its answer. It outlasts a reload, as messages do. */
+    this.claim = tab.get("claim");
     /** The moderator secret that waits for its answer. */
     this.secret = null;
     /** The name and the secret of a pasted sign-in key. They are stored only if they are right. */
@@ -57,12 +57,15 @@ export class Entry {
     $("me").onclick = () => this.open();
     $("naming").addEventListener("close", () => {
       if ($("naming").open) return;
+      const { onNamed } = this;
       this.onNamed = null;
       // The field may hold a sign-in key.
       $("name").value = "";
       this.cancelKey();
-      // A claim may be on its way, so it cannot be canceled.
-      if (this.claim) notify(`Your request for the name ${quoted(this.claim)} is queued.`, { topic: "name" });
+      if (!this.claim) return;
+      // A claim may be on its way, so it cannot be canceled. The action that needs it is queued too.
+      this.reportQueuedName();
+      onNamed?.();
     });
     $("name-cancel").addEventListener("click", () => this.you.name || tab.set("reads", true));
     $("copy").onclick = () => this.copyKey();
@@ -96,7 +99,12 @@ export class Entry {
     });
     // Nothing works without the code.
     $("entering").addEventListener("close", () => this.askForCode());
+    if (this.claim && this.you.name) this.reportQueuedName();
     this.draw();
+  }
+
+  reportQueuedName() {
+    notify(`Your request for the name ${quoted(this.claim)} is queued.`, { topic: "name" });
   }
 
   /** Returns the fields of `hello` that identify the person. */
@@ -120,7 +128,7 @@ export class Entry {
 
   setClaim(name) {
     this.claim = name;
-    tab.set("claim", this.you.name ? null : name);
+    tab.set("claim", name);
     this.draw();
   }
 

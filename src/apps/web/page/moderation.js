@@ -1,9 +1,11 @@
 // The moderator's part of the page: the dialog of a line, the switches, and the pinned notice.
 
 import { $, onSubmit } from "./dom.js";
-import { Names } from "./names.js";
+import { Names, ownerOf } from "./names.js";
 import { faultOfSecret } from "./secret.js";
 import { bytes, split } from "./session.js";
+import { ofNames, quoted } from "./texts.js";
+import { ownClaims } from "./users.js";
 import { words } from "./words.js";
 
 const NOTICE_BYTES = 1000;
@@ -14,12 +16,35 @@ const SWITCHES = [
   { id: "restrict-polls", setting: "polls_restricted", action: "restrict_polls" },
 ];
 
+const OWN_BROWSER = "This message is from your own browser.";
+
+/** Returns the rows of all names of the browser that has a claim; none if the name was freed. */
+function rowsOfBrowser(rows, claim) {
+  const row = rows.find(it => it.claim === claim);
+  return row ? rows.filter(it => ownerOf(it) === ownerOf(row)) : [];
+}
+
+/** Returns which names an action on a line's author reaches. `rows` is null until they are known. */
+function ofReach({ name, claim }, rows) {
+  if (!Number.isInteger(claim)) return `${quoted(name)} posted without a reserved name, so no other name is affected.`;
+  if (!rows) return "Looking up the author's other names…";
+  if (!rows.length) {
+    return `The name ${quoted(name)} has been freed, so its browser is unknown and cannot be blocked. ` +
+      "Messages, polls and votes under the author's other names will remain. To hide them, select " +
+      "those names under “Moderate”.";
+  }
+  return `This affects ${rows.length > 1 ? "" : "only "}${ofNames(rows.map(row => row.name))}. ` +
+    "It does not affect any name of the author that has been freed.";
+}
+
 export class Moderation {
   /** `on.act` submits an action, and `on.send` sends a message. */
   constructor(on) {
-    this.names = new Names(on);
+    this.names = new Names({ ...on, listed: rows => this.onNames(rows) });
     /** The line that the dialog shows. */
     this.line = null;
+    /** The rows of the names of the author's browser; null until they are known. */
+    this.authorRows = null;
     this.isModerator = false;
     /** The blocked names in the last report, as one text. */
     this.blocked = "";
@@ -34,8 +59,13 @@ export class Moderation {
       $("hiding").close();
     });
     $("hiding").addEventListener("close", () => {
-      if (!$("hiding").open) $("hiding-text").textContent = $("hiding-author").textContent = "";
+      if ($("hiding").open) return;
+      for (const id of ["hiding-text", "hiding-author", "hiding-reach"]) $(id).textContent = "";
     });
+    $("hide-author").onchange = $("block-author").onchange = () => {
+      this.names.load();
+      this.drawReach();
+    };
     $("manage").onclick = () => {
       $("notice").value = this.settings.notice;
       $("manage-status").textContent = "";
@@ -70,7 +100,27 @@ export class Moderation {
     $("hiding-author").textContent = line.name;
     $("hiding-more").hidden = !this.isModerator;
     $("hide-author").checked = $("block-author").checked = false;
+    this.authorRows = null;
+    this.drawReach();
     $("hiding").showModal();
+  }
+
+  onNames(rows) {
+    if (!$("hiding").open || !Number.isInteger(this.line.claim)) return;
+    this.authorRows = rowsOfBrowser(rows, this.line.claim);
+    this.drawReach();
+  }
+
+  /** Shows whom the checked options affect. */
+  drawReach() {
+    const { line, authorRows } = this;
+    const blocks = $("block-author").checked, isWide = blocks || $("hide-author").checked;
+    $("hiding-reach").textContent = isWide ? ofReach(line, authorRows) : "";
+    $("hiding-reach").className = authorRows?.length === 0 ? "error" : "soft";
+    const own = ownClaims();
+    const isOwn = (authorRows ?? [line]).some(it => own.includes(it.claim));
+    const effect = blocks ? " If you block it, you can no longer post or vote here." : "";
+    $("hiding-own").textContent = isWide && isOwn ? OWN_BROWSER + effect : "";
   }
 
   /** Removes the line from the dialog if it is hidden. A moderator can still act on its author. */
@@ -91,6 +141,8 @@ export class Moderation {
   onYou({ moderator, blocked }) {
     // "Free" must know about the blocks of other moderators.
     if (String(blocked) !== this.blocked && !this.names.isBusy) this.names.load();
+    // Another moderator may have freed the author's name.
+    else if ($("hiding").open && this.authorRows) this.names.load();
     this.blocked = String(blocked);
     this.isModerator = moderator;
     document.body.classList.toggle("moderator", moderator);

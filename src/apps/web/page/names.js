@@ -23,7 +23,7 @@ const HOLDERS = { blocked: "blocked", token: "API token" };
 const nameOf = row => row.name;
 
 /** Returns the value that the names of one browser share. Any other name stands for itself. */
-const ownerOf = row => row.browser ?? row.name;
+export const ownerOf = row => row.browser ?? row.name;
 
 /** Returns the kind, the names and the options of an action on a list of names; null for others. */
 function listOf(action) {
@@ -52,7 +52,8 @@ function parts(names) {
 }
 
 export class Names {
-  /** `on.act` submits an action, and `on.send` sends a message. */
+  /** `on.act` submits an action, and `on.send` sends a message. `on.listed` gets each list that
+   * arrives while this dialog is closed. */
   constructor(on) {
     this.on = on;
     /** The last whole list, and the parts of the next one. */
@@ -116,7 +117,8 @@ export class Names {
   }
 
   load() {
-    if ($("managing").open) this.on.send("names");
+    // The dialog of a message lists names too, once the moderator checks one of its options.
+    if ($("managing").open || $("hiding").matches("[open]:has(:checked)")) this.on.send("names");
   }
 
   /** Drops the parts of a list whose connection was lost, and asks again. */
@@ -159,7 +161,9 @@ export class Names {
   onNames({ rows, last }) {
     this.arriving.push(...rows);
     if (!last) return;
-    this.show(this.arriving.splice(0));
+    const all = this.arriving.splice(0);
+    if ($("managing").open) this.show(all);
+    else this.on.listed(all);
   }
 
   show(rows) {

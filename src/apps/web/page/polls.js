@@ -4,7 +4,7 @@ import { $, badge, button, isEnter, make, onSubmit } from "./dom.js";
 import { carefulButton } from "./mistaps.js";
 import { faultOfSecret } from "./secret.js";
 import { bytes, split } from "./session.js";
-import { announce } from "./status.js";
+import { announce, removeQuotes } from "./status.js";
 import { choicesOf, ofResult, ofTime, ofVotes, quoted, shares } from "./texts.js";
 import { hasVotedHere } from "./users.js";
 
@@ -130,9 +130,11 @@ export class Polls {
     this.actions = [];
     this.pastIds = [];
     this.hidden = new Set();
+    /** The questions in the gateway's last report, by id. Any other poll may have been hidden. */
+    this.questions = new Map();
     /** The id of the poll that has closed last before the person's eyes, until it is dismissed. */
     this.closed = null;
-    /** The card in which the person has voted last, until it is dismissed. */
+    /** The id of the poll in which the person has voted last, until the person moves on. */
     this.lastVoted = null;
     /** The question for results that has no answer yet, and the cursor of the next one. */
     this.question = this.next = null;
@@ -153,6 +155,11 @@ export class Polls {
     $("reviewing").addEventListener("close", () => $("reviewing").open || this.clearReview());
     $("dismiss").onclick = () => {
       this.markSeen();
+      $("log").focus();
+    };
+    $("next-poll").onclick = () => {
+      this.lastVoted = null;
+      this.drawFront();
       $("log").focus();
     };
     $("earlier-results").onclick = () => this.review(this.next);
@@ -200,10 +207,8 @@ export class Polls {
 
   vote(card, choice) {
     if (!this.on.hasName(() => this.vote(card, choice))) return;
-    this.on.act({ vote: [card.poll.id, choice] }, card.poll.question);
-    // The poll may have ended while the person chose a name.
-    if (card.element.isConnected) this.lastVoted = card;
-    this.drawFront();
+    this.lastVoted = card.poll.id;
+    this.on.act({ vote: [card.poll.id, choice] });
   }
 
   onPolls({ open, past }) {
@@ -211,7 +216,6 @@ export class Polls {
       if (open.some(it => it.id === id)) continue;
       if (element.contains(document.activeElement)) $("ask").focus();
       element.remove();
-      if (this.lastVoted?.element === element) this.lastVoted = null;
       this.cards.delete(id);
       const isClosed = past.some(it => it.id === id);
       if (isClosed) this.closed = id;
@@ -230,6 +234,10 @@ export class Polls {
     $("polls-number").textContent = open.length || "";
     this.drawPast(past);
     $("all-results").hidden = !past.length;
+    this.questions = new Map([...open, ...past].map(poll => [poll.id, poll.question]));
+    this.forgetHiddenQuestions();
+    // A poll that opens after the vote is the one that the room now talks about.
+    if (news.some(poll => this.cards.get(poll.id).poll.mine && !poll.answered)) this.lastVoted = null;
     this.draw();
     const waits = poll => this.cards.get(poll.id).canVote;
     this.on.waiting(open.filter(waits), news.filter(poll => waits(poll) && !poll.unchecked));
@@ -249,6 +257,12 @@ export class Polls {
       this.hidden.add(id);
       $(`result-${id}`)?.remove();
     }
+    this.forgetHiddenQuestions();
+  }
+
+  forgetHiddenQuestions() {
+    for (const id of this.questions.keys()) if (this.hidden.has(id)) this.questions.delete(id);
+    removeQuotes(id => this.questions.has(id));
   }
 
   /** Keeps a counted vote on its card until a report has it. A moderator can delete it later. */
@@ -275,13 +289,16 @@ export class Polls {
   /** Chooses the one card that a phone shows above the chat: the newest poll that waits for an
    * answer, or else a new result, the vote that was just given, or the reason why there is none. */
   drawFront() {
+    const resultOf = id => $("past").children[this.pastIds.indexOf(id)];
     const unseen = [...this.cards.values()].filter(card => !card.isSeen);
-    const waiting = unseen.findLast(card => card.canVote);
-    const barred = unseen.findLast(card => card.poll.why);
+    const waiting = unseen.findLast(card => card.canVote)?.element;
+    const barred = unseen.findLast(card => card.poll.why)?.element;
+    const voted = this.cards.get(this.lastVoted)?.element ?? resultOf(this.lastVoted);
     // A result that came back after the vote would look like the result of that vote.
     if (waiting) this.closed = null;
-    const fresh = $("past").children[this.pastIds.indexOf(this.closed)];
-    const front = waiting?.element ?? fresh ?? (this.lastVoted ?? barred)?.element;
+    // If an older poll replaced the vote at once, the tap would seem to have failed.
+    const front = waiting ? voted ?? waiting : resultOf(this.closed) ?? voted ?? barred;
+    $("next-poll").hidden = !waiting || front === waiting;
     const former = $("polls").querySelector(".front");
     if (front === former) return;
     former?.classList.remove("front");
@@ -332,7 +349,7 @@ export class Polls {
   /** Forgets the polls of a former log. */
   reset() {
     this.onPolls({ open: [], past: [] });
-    this.question = null;
+    this.question = this.lastVoted = null;
     this.hidden.clear();
     $("reviewing").close();
   }

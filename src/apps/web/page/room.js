@@ -283,6 +283,7 @@ function beginAnew() {
     notify(`The room was restored or recreated, so this page was reset.${unsent}`);
     history.replaceState(null, "", location.pathname + location.search);
   }
+  polls.reset();
   for (const pending of session.actions) {
     report(pending, "was not retried because the room was restored or recreated. " +
       "It may have been lost.");
@@ -292,7 +293,6 @@ function beginAnew() {
   forgetUsers();
   reading.reset(null);
   search.reset();
-  polls.reset();
   exporter.reset();
   $("hiding").close();
   $("projecting").close();
@@ -302,10 +302,15 @@ function beginAnew() {
 }
 
 /** Reports an action that was not confirmed, and returns the text. A question can be asked again. */
-function report({ action, question }, outcome) {
-  const text = `${ofAction(action, question)} ${outcome}`;
-  const again = action.ask && { action: "Ask again", onAction: () => polls.edit(action.ask) };
-  notify(text, again);
+function report({ action }, outcome) {
+  const text = `${ofAction(action)} ${outcome}`;
+  if (action.vote) {
+    const [poll] = action.vote;
+    const options = { topic: `vote ${poll}`, quote: { poll, without: text } };
+    notify(`${ofAction(action, polls.questions.get(poll))} ${outcome}`, options);
+  } else {
+    notify(text, action.ask && { action: "Ask again", onAction: () => polls.edit(action.ask) });
+  }
   return text;
 }
 
@@ -315,9 +320,8 @@ function hasName(onNamed) {
   return Boolean(entry.name());
 }
 
-/** Submits an action. A vote has the `question` of its poll. */
-function act(action, question) {
-  session.act(action, question);
+function act(action) {
+  session.act(action);
   recordVotes(entry.you.claim);
   sendDue();
 }

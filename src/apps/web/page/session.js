@@ -88,9 +88,8 @@ export class Session {
     this.outbox.push({ number: this.last, name, text, from: this.next });
   }
 
-  /** Queues an action. A vote has the `question` of its poll, for a report after the poll's end. */
-  act(action, question) {
-    this.actions.push({ id: randomId(), action, question });
+  act(action) {
+    this.actions.push({ id: randomId(), action });
   }
 
   /** Returns the entry of `actions` with this id, if it has no answer yet. */

@@ -96,10 +96,11 @@ export function showQueue(actions) {
 }
 
 /** Shows a notice until the person dismisses it. It replaces the notice with the same `topic`. With
- * an `action`, it has a button of that name, which calls `onAction`. */
-export function notify(text, { topic = text, action, onAction } = {}) {
+ * an `action`, it has a button of that name, which calls `onAction`. A text that quotes a poll has a
+ * `quote`: the id of that `poll`, and the text `without` its question. */
+export function notify(text, { topic = text, action, onAction, quote } = {}) {
   dismiss(topic);
-  const notice = make("p", { className: "alert", topic }, make("span", {}, text));
+  const notice = make("p", { className: "alert", topic, quote }, make("span", {}, text));
   const closing = then => () => {
     notice.remove();
     $("text").focus();
@@ -108,6 +109,15 @@ export function notify(text, { topic = text, action, onAction } = {}) {
   if (action) notice.append(button("quiet", action, closing(onAction)));
   notice.append(button("quiet", "OK", closing()));
   $("notices").append(notice);
+}
+
+/** Removes the questions of polls from the notices, unless `isVisible` is true for a poll's id. */
+export function removeQuotes(isVisible) {
+  for (const notice of $("notices").children) {
+    if (!notice.quote || isVisible(notice.quote.poll)) continue;
+    notice.firstChild.textContent = notice.quote.without;
+    notice.quote = null;
+  }
 }
 
 /** Confirms a success for a moment. The confirmation needs no answer, and moves nothing. */

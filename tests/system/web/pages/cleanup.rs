@@ -131,6 +131,7 @@ pub(super) async fn hidden_by_author() -> Result<(), Failed> {
     let slot = browser.slot_of("rude")?;
     browser.click(&format!("[id='{slot}'] .hide"))?;
     browser.click("#block-author")?;
+    browser.sees("#hiding-reach", "This affects only")?;
     assert_eq!(sam.act(json!({ "hide": slot })).await?, Value::Null);
     browser.forgets("rude")?;
     assert_eq!(browser.run("return hiding.open")?, json!(true));

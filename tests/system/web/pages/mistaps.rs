@@ -103,7 +103,17 @@ pub(super) async fn next_poll() -> Result<(), Failed> {
     record_reports(browser)?;
     pause(browser)?;
     let yes = ".front .vote :first-child";
+    let point = browser.point_of(yes, 0.5)?;
     double_tap(browser, yes, yes)?;
+    browser.sees(".front", "You have voted.1 vote")?;
+    // A longer poll has a choice just where "Next poll" was.
+    browser.run(&format!(
+        "const {{ x, y }} = {point};
+         const place = {{ position: 'fixed', left: `${{x - 20}}px`, top: `${{y - 10}}px` }};
+         Object.assign(document.getElementById('next-poll').style, place)"
+    ))?;
+    double_tap(browser, "#next-poll", yes)?;
+    browser.run("document.getElementById('next-poll').style = ''")?;
     has_reported(browser)?;
     browser.sees(".front.open", "A break?")?;
     browser.sees(".front", "0 votes")?;
@@ -117,6 +127,7 @@ pub(super) async fn next_poll() -> Result<(), Failed> {
     tap(browser, yes, "changedAt + 200")?;
     has_reported(browser)?;
     browser.click(".front .vote :last-child")?;
+    browser.click("#next-poll")?;
     browser.sees(".front.open", "A break?")?;
     browser.click(".front .vote :last-child")?;
     browser.sees(".front", "You have voted.1 vote")?;

@@ -135,6 +135,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::a_changed_code_is_not_incorrect", NEEDS, secrets::replaced_after_link),
         test_if("web::pages::earlier_messages_keep_the_position", NEEDS, reading::position),
         test_if("web::pages::the_hint_follows_a_code_block", NEEDS, reading::hint),
+        test_if("web::pages::no_notice_quotes_a_hidden_poll", NEEDS, votes::hidden_question),
+        test_if("web::pages::a_queued_name_outlasts_a_reload", NEEDS, names::queued_over_reload),
+        test_if("web::pages::hiding_lists_its_names", NEEDS, moderation::reach_of_a_message),
     ]
 }
 

@@ -135,7 +135,9 @@ fn one_author(teacher: &Person, ben: &Person) -> Result<(), Failed> {
     browser.join("benny")?;
     let slot = browser.say("rude twice")?;
     teacher.front()?.click(&format!("[id='{slot}'] .hide"))?;
-    for control in ["#hide-author", "#block-author", "#hide"] {
+    browser.click("#hide-author")?;
+    browser.sees("#hiding-reach", "This affects")?;
+    for control in ["#block-author", "#hide"] {
         browser.click(control)?;
     }
     browser.forgets("rude")?;
@@ -232,4 +234,27 @@ pub(super) async fn long_list() -> Result<(), Failed> {
     browser.confirm("#free")?;
     browser.sees("#name-count", "0 of 2 names")?;
     browser.sees("#manage-status", "Freed 120 names.")
+}
+
+/// Fails if the dialog of a message does not list the author's names, if it promises to reach them
+/// after that message's name was freed, or if a moderator can block the own browser unwarned.
+pub(super) async fn reach_of_a_message() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let (browser, mut sam) = (&room.browser, room.visitor("sam").await?);
+    sam.say("sam", "rude once").await?;
+    sam.claim("troll").await?;
+    sam.say("troll", "rude twice").await?;
+    browser.click(&format!("[id='{}'] .hide", browser.slot_of("rude twice")?))?;
+    browser.click("#hide-author")?;
+    browser.sees("#hiding-reach", "affects “\u{2068}sam\u{2069}”, “\u{2068}troll")?;
+    browser.sees_no("#hiding-own")?;
+    assert_eq!(room.assistant().await?.act(json!({ "free": "troll" })).await?, json!(null));
+    browser.sees("#hiding-reach", "under the author's other names will remain")?;
+    check_layout(browser)?;
+    browser.click("#hide")?;
+    browser.forgets("rude twice")?;
+
+    browser.click(&format!("[id='{}'] .hide", browser.say("my own")?))?;
+    browser.click("#block-author")?;
+    browser.sees("#hiding-own", "your own browser. If you block it")
 }

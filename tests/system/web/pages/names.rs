@@ -72,6 +72,35 @@ pub(super) async fn newcomer_in_outage() -> Result<(), Failed> {
     browser.sees_no("#naming")
 }
 
+/// Fails if a reload drops a queued change of name, or a vote that waits for a queued name.
+pub(super) async fn queued_over_reload() -> Result<(), Failed> {
+    let mut room = Room::start("").await?;
+    room.visitor("ann").await?.ask("Lunch?").await?;
+    let browser = &room.browser;
+    let mut tabs = Vec::new();
+    for host in ["a", "b"] {
+        tabs.push(Person::open(browser, &room.address(host))?);
+        browser.sees(".poll.open", "Lunch?")?;
+    }
+    browser.click("#name-cancel")?;
+    tabs[0].front()?.join("kim")?;
+    room.cluster.kill(NodeId(0));
+    let cases = [("#me", "kimberly", "#notices"), (".vote :last-child", "ben", ".poll")];
+    for (tab, (button, name, report)) in tabs.iter().zip(cases) {
+        tab.front()?.click(button)?;
+        browser.submit("#name", name)?;
+        browser.click("#name-cancel")?;
+        browser.sees(report, "is queued")?;
+        browser.reload()?;
+        browser.sees(report, "is queued")?;
+    }
+    room.cluster.start(NodeId(0))?;
+    browser.sees(".poll", "You have voted.1 vote")?;
+    browser.sees(".vote [aria-pressed]", "No")?;
+    tabs[0].front()?.sees("#me", "You are kimberly")?;
+    browser.sees_no("#notices p")
+}
+
 /// Fails if a named user who reloads during an outage also counts as a user without a name.
 pub(super) async fn counted_once() -> Result<(), Failed> {
     let mut room = Room::start("").await?;

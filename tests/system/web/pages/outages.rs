@@ -84,8 +84,7 @@ pub(super) async fn offline() -> Result<(), Failed> {
     browser.run(SEND_AHEAD_OF_THE_CLAIM)?;
     let _gateway = Gateway::with_flags(&cluster, one, &flags(two))?;
     browser.sees("#notices", "Your unconfirmed messages are back in the input box.")?;
-    browser.sees("#notices", "Your vote in the poll")?;
-    browser.sees("#notices", "was not retried because the room was restored or recreated")?;
+    browser.sees("#notices", "Your vote was not retried because the room was restored")?;
     browser.sees_no(".poll")?;
     browser.slot_of("which room?")?;
     let log = log(&cluster)?;

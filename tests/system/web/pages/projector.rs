@@ -56,6 +56,7 @@ pub(super) async fn poll() -> Result<(), Failed> {
     browser.join("Kim")?;
     sees_one_card(&browser, "A break?")?;
     browser.click(".front .vote :first-child")?;
+    browser.click("#next-poll")?;
     browser.sees(".front.open", "How long")?;
     browser.click(".front .vote :nth-child(2)")?;
     browser.sees(".front", "You have voted.")?;

@@ -86,7 +86,9 @@ fn block(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     browser.join("sam")?;
     let slot = browser.say("rude")?;
     teacher.front()?.click(&format!("[id='{slot}'] .hide"))?;
-    for control in ["#hide-author", "#block-author", "#hide"] {
+    browser.click("#hide-author")?;
+    browser.sees("#hiding-reach", "This affects")?;
+    for control in ["#block-author", "#hide"] {
         browser.click(control)?;
     }
     lab.front()?.sees("#name-error", "blocked")?;

@@ -78,6 +78,29 @@ pub(super) async fn too_late() -> Result<(), Failed> {
     browser.sees("#past", "Lunch?Yes 0No 0")
 }
 
+/// Fails if a notice quotes a poll that was hidden before the vote was rejected, or afterward.
+pub(super) async fn hidden_question() -> Result<(), Failed> {
+    let room = Room::moderated().await?;
+    let (browser, mut assistant) = (&room.browser, room.assistant().await?);
+    let mut ann = room.visitor("ann").await?;
+    for question in ["A rude poll", "A nasty poll"] {
+        ann.ask(question).await?;
+        browser.sees(".poll.open", question)?;
+    }
+    browser.disconnect()?;
+    browser.run("for (const it of document.querySelectorAll('.vote :first-child')) it.click()")?;
+    for action in [json!({ "hide_poll": 1 }), json!({ "close": 2 })] {
+        assert_eq!(assistant.act(action).await?, Value::Null);
+    }
+    browser.reconnect()?;
+    browser.sees("#notices", "Your vote was rejected.")?;
+    browser.sees("#notices", "A nasty poll\u{2069}” was rejected.")?;
+    browser.forgets("rude")?;
+    assert_eq!(assistant.act(json!({ "hide_poll": 2 })).await?, Value::Null);
+    browser.forgets("nasty")?;
+    browser.sees("#notices > :nth-child(2)", "Your vote was rejected.")
+}
+
 /// Fails if a counted vote is reported as rejected because its confirmation was lost and the poll
 /// has closed, or if the report does not name the poll.
 pub(super) async fn lost_confirmation() -> Result<(), Failed> {
@@ -133,7 +156,8 @@ pub(super) async fn previous_result() -> Result<(), Failed> {
     browser.sees("#past .front", "A break?Yes 1No 0")
 }
 
-/// Fails if an older poll covers a new one on a phone, or does not return after the vote.
+/// Fails if an older poll covers a new one on a phone, if it replaces the vote or that poll's
+/// result by itself, or if it is not offered after the vote.
 pub(super) async fn newest_first() -> Result<(), Failed> {
     let room = Room::start("").await?;
     let (browser, mut ann) = (&room.browser, room.visitor("ann").await?);
@@ -144,7 +168,12 @@ pub(super) async fn newest_first() -> Result<(), Failed> {
     ann.ask("Is it clear?").await?;
     browser.sees(".front.open", "Is it clear?")?;
     browser.click(".front .vote :first-child")?;
-    browser.sees(".front.open", "Lunch?")
+    browser.sees(".front", "You have voted.1 vote")?;
+    assert_eq!(ann.act(json!({ "close": 2 })).await?, Value::Null);
+    browser.sees("#past .front", "Is it clear?Yes 1No 0")?;
+    browser.click("#next-poll")?;
+    browser.sees(".front.open", "Lunch?")?;
+    browser.sees_no("#next-poll")
 }
 
 /// Fails if the choice of a reader is dropped when the reader enters a name, or if a choice is
