@@ -144,7 +144,7 @@ fn flags() -> Result<(), Failed> {
 
 async fn locks(version: &str) -> Result<(), Failed> {
     let mut fixture = Fixture::unpack(version, "vault")?;
-    fixture.start().await?;
+    fixture.start_majority_first().await?;
     assert_eq!(fixture.output("lock ls")?, fixture.recorded("ls")?);
     let holder = |text: &str| text.split("its session has").next().map(str::to_owned);
     assert_eq!(holder(&fixture.output("lock show keep")?), holder(&fixture.recorded("show")?));
@@ -155,7 +155,7 @@ async fn locks(version: &str) -> Result<(), Failed> {
 
 async fn polls(version: &str) -> Result<(), Failed> {
     let mut fixture = Fixture::unpack(version, "hall")?;
-    fixture.start().await?;
+    fixture.start_majority_first().await?;
     assert_eq!(fixture.output("poll show 1")?, fixture.recorded("show")?);
     let opened = fixture.command("poll open").arg("Once more?").run()?;
     assert_eq!(opened.success()?, "poll 3: 0 are asked\n");
@@ -273,11 +273,29 @@ impl Fixture {
         self.command(line).run()?.success()
     }
 
-    async fn start(&mut self) -> Result<(), Failed> {
-        for id in &self.ids {
+    /// Like [`Fixture::start`]. Fails if version 2 of the service waits for the last member.
+    async fn start_majority_first(&mut self) -> Result<(), Failed> {
+        self.start_first(2)?;
+        let line = "service version 2 is active";
+        until(line, async || Ok(self.command("status").run()?.out.contains(line))).await?;
+        self.start().await?;
+        // A node that is still starting would die of the SIGTERM that ends the test.
+        let all_respond =
+            async || Ok(self.output("status").is_ok_and(|it| !it.contains("no answer")));
+        until("the last member responds", all_respond).await
+    }
+
+    /// Starts members until this number of them is running.
+    fn start_first(&mut self, count: usize) -> Result<(), Failed> {
+        for id in &self.ids[self.nodes.len()..count] {
             let mut node = self.command(&format!("node --id={id} --store={}-{id}", self.name));
             self.nodes.push(self.cluster.spawn(NodeId(*id), &mut node)?);
         }
+        Ok(())
+    }
+
+    async fn start(&mut self) -> Result<(), Failed> {
+        self.start_first(self.ids.len())?;
         let leads = async || Ok(self.output("status").is_ok_and(|it| it.contains(" leader ")));
         until("a node leads", leads)
             .await
