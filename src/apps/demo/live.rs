@@ -160,14 +160,13 @@ fn serve(
     ending: CancellationToken,
 ) -> io::Result<JoinHandle<()>> {
     listener.set_nonblocking(true)?;
-    let address = listener.local_addr()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     threads::spawn("site", move || {
         let served = runtime.wait_for(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             let routes = live::routes(Arc::clone(&feed));
             let on_tab = move |tab: site::Tab, headers| {
-                let may_press = live::may_press(tab.from.ip(), address, &headers);
+                let may_press = live::may_press(tab.from.ip(), &headers);
                 live::serve_tab(tab, Arc::clone(&feed), presses.clone(), may_press, key.clone())
             };
             let guard = Guard::for_addresses();

@@ -1,13 +1,13 @@
 //! The live view: streams the protocol steps of running nodes to tabs, and takes their commands.
 
 use std::collections::VecDeque;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
-use axum::http::{HeaderMap, HeaderValue, Uri, header};
+use axum::http::HeaderMap;
 use axum::response::Html;
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
 
 use super::button_key::ButtonKey;
-use super::guard::is_forwarded;
+use super::guard::is_from_this_machine;
 use super::site::{self, File, Tab};
 use super::{PAGE, STYLE};
 use crate::apps::replay::Moment;
@@ -223,24 +223,10 @@ pub fn routes(feed: Arc<Feed>) -> Router {
         .route("/run.html", get(move || async move { Html(feed.page()) }))
 }
 
-/// Whether the browser's address is a loopback address or the server's `own` address.
-fn is_here(browser: IpAddr, own: IpAddr) -> bool {
-    browser.to_canonical().is_loopback() || browser.to_canonical() == own.to_canonical()
-}
-
-/// Whether a request comes directly from a local browser, and not through a local proxy. A proxy is
-/// recognised by its forwarding headers, or by a foreign `Host` or `Origin`.
-pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -> bool {
-    let is_direct = |value: &HeaderValue| {
-        let Ok(uri) = Uri::try_from(value.as_bytes()) else { return false };
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let is_own = |ip: IpAddr| ip == own.ip() && uri.port_u16().unwrap_or(80) == own.port();
-        host.eq_ignore_ascii_case("localhost")
-            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || is_own(ip))
-    };
-    is_here(browser, own.ip())
-        && !is_forwarded(headers)
-        && [header::HOST, header::ORIGIN].iter().filter_map(|it| headers.get(it)).all(is_direct)
+/// Whether a request comes directly from a local browser, which needs no key.
+pub(crate) fn may_press(browser: IpAddr, headers: &HeaderMap) -> bool {
+    // A different machine can send any headers.
+    browser.to_canonical().is_loopback() && is_from_this_machine(headers)
 }
 
 /// Serves a tab until it closes. Unless it `may_press`, the tab's commands are ignored until it
@@ -306,32 +292,32 @@ async fn send_text(socket: &mut WebSocket, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderValue;
+
     use super::*;
 
     /// Fails if a remote browser can press buttons, even through a proxy, or a local one cannot.
     #[test]
     fn only_a_browser_on_this_machine_may_press() {
         let cases = [
-            ("127.0.0.1", "0.0.0.0:90", "host=127.0.0.1:90 origin=http://127.0.0.1:90", true),
-            ("::1", "[::]:90", "host=[::1]:90", true),
-            ("::ffff:127.0.0.1", "[::]:90", "host=localhost:9999", true),
-            ("10.0.0.1", "10.0.0.1:90", "host=10.0.0.1:90", true),
-            ("10.0.0.2", "10.0.0.1:90", "host=localhost:90", false),
-            ("10.0.0.1", "0.0.0.0:90", "", false),
-            ("::ffff:10.0.0.2", "[::]:90", "", false),
-            ("127.0.0.1", "127.0.0.1:90", "host=127.0.0.1:90 x-forwarded-for=10.0.0.2", false),
-            ("127.0.0.1", "127.0.0.1:90", "host=127.0.0.1:90 origin=http://10.0.0.1", false),
-            ("127.0.0.1", "127.0.0.1:90", "host=10.0.0.1", false),
-            ("10.0.0.1", "10.0.0.1:90", "host=10.0.0.1:8080", false),
+            ("127.0.0.1", "host=127.0.0.1:90 origin=http://127.0.0.1:90", true),
+            ("::1", "host=[::1]:90", true),
+            ("::ffff:127.0.0.1", "host=localhost:9999", true),
+            ("10.0.0.1", "host=10.0.0.1:90", false),
+            ("10.0.0.2", "host=localhost:90", false),
+            ("::ffff:10.0.0.2", "host=localhost:90", false),
+            ("127.0.0.1", "", false),
+            ("127.0.0.1", "host=127.0.0.1:90 x-real-ip=10.0.0.2", false),
+            ("127.0.0.1", "host=127.0.0.1:90 origin=http://10.0.0.1", false),
+            ("127.0.0.1", "host=10.0.0.1:90", false),
         ];
-        for (browser, own, headers, expected) in cases {
+        for (browser, headers, expected) in cases {
             let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
             let header = |(name, value): (&str, &'static str)| {
                 (name.parse().expect("a name"), HeaderValue::from_static(value))
             };
-            let (browser, own) = (browser.parse().expect(browser), own.parse().expect(own));
-            let found = may_press(browser, own, &pairs.map(header).collect());
-            assert_eq!(found, expected, "{browser} at {own} with {headers}");
+            let found = may_press(browser.parse().expect(browser), &pairs.map(header).collect());
+            assert_eq!(found, expected, "{browser} with {headers}");
         }
     }
 }
