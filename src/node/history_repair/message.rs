@@ -28,9 +28,13 @@ pub(in crate::node) struct Want {
 }
 
 impl Want {
-    /// Answers with about `bytes_max` bytes.
-    pub(super) fn answer(self, files: &dyn Repair, bytes_max: usize) -> RepairMessage {
+    /// Answers with about `bytes_max` bytes, unless the first file cannot be opened. An empty
+    /// answer would then make the peer take the entries for lost.
+    pub(super) fn answer(self, files: &dyn Repair, bytes_max: usize) -> Option<RepairMessage> {
         let mut found = files.find_copies(self.from..self.end, bytes_max);
+        if found.end == self.from && self.from < self.end {
+            return None;
+        }
         let mut rest = Want { from: found.end, offset: 0, end: self.end };
         // Only the first entry can be too long for a message, and then it is the only one.
         if let Some((slot, body)) = found.entries.first_mut() {
@@ -41,7 +45,7 @@ impl Want {
                 rest = Want { from: *slot, offset: (sent + bytes_max) as u64, end: self.end };
             }
         }
-        RepairMessage::Copies(self, found.entries, (rest.from < rest.end).then_some(rest))
+        Some(RepairMessage::Copies(self, found.entries, (rest.from < rest.end).then_some(rest)))
     }
 }
 
@@ -67,7 +71,7 @@ mod tests {
 
             let want = Want { from: Slot(2), offset: 0, end: Slot(10) };
             let copies = RepairMessage::Copies(want, entries[2..10].to_vec(), None);
-            assert_eq!(want.answer(&archive, usize::MAX), copies, "end at slot {end}");
+            assert_eq!(want.answer(&archive, usize::MAX), Some(copies), "end at slot {end}");
             assert_eq!(archive.salvage(Slot(0)..Slot(12), usize::MAX).entries, entries[..end]);
         }
     }

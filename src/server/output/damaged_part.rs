@@ -6,8 +6,6 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use tempfile::NamedTempFile;
-
 use crate::storage::disk::sync;
 
 /// The maximum number of copies for one file.
@@ -28,7 +26,7 @@ pub(super) fn save_copy(mut file: &File, path: &Path, from: u64) -> io::Result<(
     let name = name.ok_or_else(|| {
         io::Error::other(format!("the limit of {COPIES_MAX} backup copies has been reached"))
     })?;
-    let mut copy = NamedTempFile::new_in(sync::parent(path))?;
+    let mut copy = sync::temporary_in(sync::parent(path))?;
     file.seek(SeekFrom::Start(from))?;
     let bytes = io::copy(&mut file.take(COPY_BYTES_MAX), copy.as_file_mut())?;
     sync::name(copy, &name)?;

@@ -27,7 +27,7 @@ use crate::rsm::{
     WriteSnapshot,
 };
 use crate::storage::disk::failure::FirstFailure;
-use crate::storage::disk::sync;
+use crate::storage::disk::{access, sync};
 
 const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
 
@@ -48,6 +48,8 @@ struct Shared {
     failure: FirstFailure,
     /// The files in which a read has failed, until the node looks at them.
     suspects: Mutex<BTreeSet<StoredFile>>,
+    /// The last file that could not be read for another reason than damage.
+    last_obstacle: Mutex<Option<(PathBuf, io::ErrorKind)>>,
 }
 
 /// What to do with a store in which the last segment of every snapshot is damaged.
@@ -85,7 +87,8 @@ impl DiskArchive {
     /// Returns the error of the disk.
     pub(crate) fn format(store: &Path) -> Result<(), ArchiveError> {
         for folder in folders(store) {
-            fs::create_dir_all(&folder).map_err(|error| ArchiveError::io(&folder, error))?;
+            let created = access::check_links(&folder).and_then(|()| fs::create_dir_all(&folder));
+            created.map_err(|error| ArchiveError::io(&folder, error))?;
         }
         sync::folder(store).map_err(|error| ArchiveError::io(store, error))
     }
@@ -213,6 +216,7 @@ impl DiskArchive {
             writer: Mutex::default(),
             failure: FirstFailure::default(),
             suspects: Mutex::default(),
+            last_obstacle: Mutex::default(),
         };
         Ok(DiskArchive { shared: Arc::new(shared) })
     }

@@ -6,8 +6,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::io::Errno;
-
 use super::file_system::FileSystem;
 use crate::paxos::Slot;
 
@@ -34,11 +32,6 @@ const VERSION: u8 = 1;
 
 /// The number of digits of a slot in a file name. The number is fixed, so that names sort by slot.
 const DIGITS: usize = 20;
-
-/// Whether a read has failed in the disk. The file then counts as damaged.
-pub(super) fn is_unreadable(error: &io::Error) -> bool {
-    Errno::from_io_error(error) == Some(Errno::IO)
-}
 
 impl FileKind {
     pub(super) fn path(&self, folder: &Path, slot: Slot) -> PathBuf {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fmt::Debug;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
-use tempfile::NamedTempFile;
 
-use crate::storage::disk::{lease, mode, sync};
+use crate::storage::disk::blocks::{self, Blocks};
+use crate::storage::disk::{access, lease, mode, sync};
 
 const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
 
@@ -26,7 +26,7 @@ pub(crate) const UNSYNCED_SEGMENTS_MAX: usize = 64;
 /// A file system. New content is durable after a sync of its file. A new or removed name is durable
 /// after a sync of its folder.
 pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
-    /// Whether a path is a folder. A missing permission is an error, not a missing folder.
+    /// Whether a path is a folder. A missing permission or link target is an error.
     fn is_folder(&self, path: &Path) -> io::Result<bool>;
 
     fn names(&self, folder: &Path) -> io::Result<Vec<OsString>>;
@@ -40,6 +40,11 @@ pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
         let mut bytes = self.read(path)?;
         bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
         Ok(bytes)
+    }
+
+    /// Like [`read_start`](FileSystem::read_start), but passes over unreadable blocks.
+    fn read_blocks(&self, path: &Path, length: u64) -> io::Result<Blocks> {
+        self.read_start(path, length).map(Blocks::from)
     }
 
     /// Reads a part of a file. Fails if the file ends before it does.
@@ -110,7 +115,9 @@ impl FileSystem for Os {
     fn is_folder(&self, path: &Path) -> io::Result<bool> {
         match fs::metadata(path) {
             Ok(metadata) => Ok(metadata.is_dir()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                access::check_links(path).map(|()| false)
+            }
             Err(error) => Err(error),
         }
     }
@@ -127,14 +134,15 @@ impl FileSystem for Os {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        fs::read(path)
+        blocks::read_file(path, u64::MAX)
     }
 
     fn read_start(&self, path: &Path, length: u64) -> io::Result<Vec<u8>> {
-        let file = File::open(path)?;
-        let mut bytes = Vec::with_capacity(file.metadata()?.len().min(length) as usize);
-        file.take(length).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        blocks::read_file(path, length)
+    }
+
+    fn read_blocks(&self, path: &Path, length: u64) -> io::Result<Blocks> {
+        Blocks::of_file(&File::open(path)?, length)
     }
 
     fn read_range(&self, path: &Path, range: Range<usize>) -> io::Result<Bytes> {
@@ -153,7 +161,7 @@ impl FileSystem for Os {
 
     fn create_temporary(&self, path: &Path) -> io::Result<(PathBuf, Arc<dyn OpenFile>)> {
         let folder = sync::parent(path);
-        let (file, path) = write_in(folder, || NamedTempFile::new_in(folder))?.keep()?;
+        let (file, path) = write_in(folder, || sync::temporary_in(folder))?.keep()?;
         Ok((path, Arc::new(LargeFile(Some(file)))))
     }
 
@@ -220,7 +228,7 @@ fn is_deleted_from_store(folder: &Path, error: &io::Error) -> bool {
 impl OpenFile for File {
     fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let mut bytes = vec![0; length];
-        self.read_exact_at(&mut bytes, offset)?;
+        blocks::read_exact(self, &mut bytes, offset)?;
         Ok(bytes.into())
     }
 

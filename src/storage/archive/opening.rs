@@ -8,13 +8,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::file::is_unreadable;
-
 use super::disk_archive::{DamagedEnd, DiskArchive, SEGMENT_BYTES, folders};
 use super::file_system::{FileSystem, Os};
 use super::snapshots::{Folder, Snapshots};
 use crate::paxos::AcceptorState;
 use crate::rsm::ArchiveError;
+use crate::storage::disk::blocks::is_unreadable;
 
 const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
 

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::file::{SNAPSHOT, is_unreadable};
+use super::file::SNAPSHOT;
 use super::file_system::FileSystem;
 use super::large_snapshot::{self, STATE_OFFSET};
 use super::spool;
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent, SnapshotBytes, WriteSnapshot};
+use crate::storage::disk::blocks::is_unreadable;
 use crate::wire::codec;
 
 const LOG_TARGET: &str = "indelible::shelf::snapshots";

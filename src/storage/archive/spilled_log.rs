@@ -10,10 +10,11 @@
 use std::io;
 use std::path::Path;
 
-use super::file::{SPILLED_LOG, is_unreadable};
+use super::file::SPILLED_LOG;
 use super::snapshots::Folder;
 use crate::paxos::{Command, Slot};
 use crate::rsm::ArchiveError;
+use crate::storage::disk::blocks::is_unreadable;
 use crate::wire::codec;
 
 const LOG_TARGET: &str = "indelible::shelf::snapshots";

@@ -29,6 +29,7 @@ mod random;
 mod repairs;
 #[cfg(feature = "sim")]
 mod room;
+mod unreadable;
 
 const FINGERPRINT: u32 = 0x1234_5678;
 

@@ -17,13 +17,36 @@ pub(crate) fn line(path: &Path, error: &Error) -> String {
     format!("{}: {error}{cause}", path.display())
 }
 
-/// Returns the cause of an error and its remedy, if a mount or a permission explains it.
+/// Returns the cause of an error and its remedy, if a mount, a link or a permission explains it.
 pub(super) fn explain(path: &Path, error: &Error) -> Option<String> {
     match Errno::from_io_error(error)? {
         Errno::ROFS => read_only(&mounts::existing_part(path)?, &mounts::table()?),
         Errno::ACCESS | Errno::PERM => denied(path),
+        Errno::NOENT => {
+            let (link, target) = dangling_link(path)?;
+            Some(format!(
+                "{} is a symbolic link to {}, which is missing. Is its volume mounted?",
+                link.display(),
+                target.display()
+            ))
+        }
         _ => None,
     }
+}
+
+/// Fails if a path leads through a link whose target is missing. Its files may be intact on a
+/// volume that is not mounted, so they count neither as lost nor as absent.
+pub(crate) fn check_links(path: &Path) -> Result<(), Error> {
+    dangling_link(path).map_or(Ok(()), |_| Err(Errno::NOENT.into()))
+}
+
+/// Returns such a link and its target.
+fn dangling_link(path: &Path) -> Option<(&Path, PathBuf)> {
+    // With a trailing slash, the system calls would follow the link.
+    let path = path.components().as_path();
+    let link = path.ancestors().find(|part| part.symlink_metadata().is_ok())?;
+    let target = link.read_link().ok()?;
+    matches!(link.try_exists(), Ok(false)).then_some((link, target))
 }
 
 fn read_only(path: &Path, table: &str) -> Option<String> {

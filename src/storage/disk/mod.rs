@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 pub(crate) mod ballast;
+pub(crate) mod blocks;
 pub(crate) mod failure;
 pub mod hook;
 pub(crate) mod lease;

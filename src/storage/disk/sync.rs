@@ -8,6 +8,8 @@ use rustix::fs::Advice;
 use rustix::io::Errno;
 use tempfile::NamedTempFile;
 
+use super::mode;
+
 /// Syncs a file's data and metadata.
 ///
 /// # Errors
@@ -81,15 +83,20 @@ pub(crate) fn parent(path: &Path) -> &Path {
 ///
 /// If the disk fails. The write must not be retried.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    // Check the folder first: an error from `tempfile` would name a random temporary file.
-    parent(path).metadata()?;
-    let mut beside = NamedTempFile::new_in(parent(path))?;
-    beside.write_all(content)?;
+    let beside = temporary_in(parent(path))?;
+    beside.as_file().write_all(content)?;
     // Without this sync, a power cut could keep the rename and lose both contents.
     beside.as_file().sync_all()?;
     beside.persist(path).map_err(|error| error.error)?;
     // Without this one, it could bring the old content back after the caller has relied on the new.
     folder(parent(path))
+}
+
+/// Creates a [temporary](is_temporary) file. `NamedTempFile::new_in` would hide the error's number,
+/// without which a shortage of descriptors looks like a failed disk.
+pub(crate) fn temporary_in(folder: &Path) -> io::Result<NamedTempFile> {
+    let create = |path: &Path| mode::options().read(true).write(true).create_new(true).open(path);
+    tempfile::Builder::new().make_in(folder, create)
 }
 
 /// Removes the temporary files that a killed process has left in a folder. The caller must hold
@@ -108,4 +115,17 @@ pub(crate) fn remove_temporaries(folder: &Path) -> io::Result<()> {
 pub(crate) fn is_temporary(name: &str) -> bool {
     let random = name.strip_prefix(".tmp");
     random.is_some_and(|it| it.len() == 6 && it.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails with `NamedTempFile::new_in`, whose errors have no number.
+    #[test]
+    fn a_failed_replacement_keeps_the_error_number() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let error = replace(&folder.path().join("missing/file"), b"").expect_err("no folder");
+        assert_eq!(Errno::from_io_error(&error), Some(Errno::NOENT));
+    }
 }

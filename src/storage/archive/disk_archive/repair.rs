@@ -15,7 +15,7 @@ use crate::rsm::repair::{Damage, Repair, Salvage, StoredFile};
 use crate::rsm::{ArchiveError, Extent};
 use crate::storage::archive::file::{FileKind, SEAL_BYTES, SEGMENT, SNAPSHOT, SPILLED_LOG};
 use crate::storage::archive::file_system::FileSystem;
-use crate::storage::disk::sync;
+use crate::storage::disk::{access, blocks, sync};
 
 /// The bytes of a large file that a scrub reads between two pauses.
 const SCRUB_BYTES: u64 = 1 << 20;
@@ -31,6 +31,17 @@ impl DiskArchive {
         // An error that names no segment is about the beginning of the archive.
         let start = path.file_name().and_then(|name| SEGMENT.slot(name.to_str()?));
         self.suspect(StoredFile::Segment(start.unwrap_or_default()));
+    }
+
+    /// Logs why a file that may be intact cannot be read, but not again for each retry.
+    fn report_obstacle(&self, path: &Path, error: &io::Error) {
+        let mut last = self.shared.last_obstacle.lock().unwrap_or_else(PoisonError::into_inner);
+        let obstacle = Some((path.to_owned(), error.kind()));
+        if *last != obstacle {
+            *last = obstacle;
+            let line = access::line(path, error);
+            tracing::warn!(target: LOG_TARGET, "cannot read {line}. Reads will be retried");
+        }
     }
 
     /// Removes the temporary files that a crash during a repair has left.
@@ -86,7 +97,13 @@ impl DiskArchive {
         let (files, path) = (&*folder.files, kind.path(&folder.path, slot));
         match uncached(files, &path, || has_checksum(files, kind, &path, pause)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            checked => Some(checked.unwrap_or_else(|error| is_lack(&error))),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Some(false),
+            Err(error) if blocks::is_unreadable(&error) => Some(false),
+            Err(error) => {
+                self.report_obstacle(&path, &error);
+                Some(true)
+            }
+            Ok(is_intact) => Some(is_intact),
         }
     }
 }
@@ -168,7 +185,11 @@ impl Repair for DiskArchive {
     }
 
     fn inspect(&self, base: Extent, slot: Slot) -> Option<Damage> {
-        self.segments().inspect(base, slot)
+        let inspected = self.segments().inspect(base, slot);
+        if let Err(ArchiveError::Io { path, source }) = &inspected {
+            self.report_obstacle(path, source);
+        }
+        inspected.ok()?
     }
 
     fn rewrite(&self, damage: &Damage, entries: &[(Slot, Bytes)]) -> Result<bool, ArchiveError> {

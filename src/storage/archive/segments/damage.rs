@@ -2,24 +2,34 @@
 //!
 //! A damaged file stays as it is until all its entries are at hand and verified, because it may
 //! hold the last copy of the intact ones. Each file is then replaced atomically.
+//!
+//! Only bad content, a missing file or a failed read is damage. A file that this process cannot
+//! open may be intact, so a search ends before it, and an inspection has no result.
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Segments;
+use super::{Segments, is_missing};
 use crate::paxos::Slot;
-use crate::rsm::Extent;
 use crate::rsm::repair::{Damage, REPAIR_BYTES_MAX, Salvage};
+use crate::rsm::{ArchiveError, Extent};
 use crate::storage::archive::file::SEGMENT;
 use crate::storage::archive::file_system::FileSystem;
 use crate::storage::archive::segment::{self, HEADER_BYTES, Scan};
+use crate::storage::disk::blocks::is_unreadable;
 
-/// The unit in which a file with a read error is read again.
-const BLOCK_BYTES: usize = 4096;
+/// The result of a search for intact entries.
+struct Search {
+    found: Salvage,
+    /// A description of the first fault in the files.
+    fault: Option<String>,
+    /// The error that has ended the search early, and that shows no damage.
+    obstacle: Option<ArchiveError>,
+}
 
 /// One segment and what is known about it, which can be read without the lock of the archive.
 #[derive(Debug)]
@@ -34,38 +44,28 @@ pub(in crate::storage::archive) struct Span {
 }
 
 impl Span {
-    fn scan(&self) -> Scan {
-        let (bytes, error) = match self.files.read_start(&self.path, self.limit) {
-            Ok(bytes) => (bytes, None),
-            Err(error) => (read_blocks(&*self.files, &self.path, self.limit), Some(error)),
+    fn scan(&self) -> Result<Scan, ArchiveError> {
+        let (bytes, fault) = match self.files.read_blocks(&self.path, self.limit) {
+            Ok(blocks) => {
+                let describe = |at| format!("the block at byte {at} is unreadable");
+                (blocks.bytes, blocks.unreadable.first().map(describe))
+            }
+            Err(error) if is_missing(&error) || is_unreadable(&error) => {
+                (Vec::new(), Some(error.to_string()))
+            }
+            Err(error) => return Err(ArchiveError::io(&self.path, error)),
         };
-        let mut scan = segment::scan(bytes.into(), self.fingerprint, self.slots.clone());
-        scan.fault = error.map(|error| error.to_string()).or(scan.fault);
-        scan
+        let scan = segment::scan(bytes.into(), self.fingerprint, self.slots.clone());
+        Ok(Scan { fault: fault.or(scan.fault), ..scan })
     }
 
-    /// Whether the segment is intact, and leads to the extent `to`.
+    /// Whether the segment is known to be intact, and leads to the extent `to`.
     pub(in crate::storage::archive) fn leads_to(&self, to: Extent) -> bool {
-        let Scan { base, function, left, fault } = self.scan();
+        let Ok(Scan { base, function, left, fault }) = self.scan() else { return false };
         let then =
             |extent: Extent, (slot, body): &(Slot, Bytes)| extent.then_using(function, *slot, body);
         fault.is_none() && base.is_some_and(|base| left.entries.iter().fold(base, then) == to)
     }
-}
-
-/// Reads what it can of a file, with zeros in place of the unreadable blocks.
-fn read_blocks(files: &dyn FileSystem, path: &Path, limit: u64) -> Vec<u8> {
-    let (Ok(file), Ok(length)) = (files.open_to_read(path), files.length(path)) else {
-        return Vec::new();
-    };
-    let length = length.min(limit);
-    let mut bytes = vec![0; length as usize];
-    for (block, offset) in bytes.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {
-        if let Ok(read) = file.read(offset, block.len()) {
-            block.copy_from_slice(&read);
-        }
-    }
-    bytes
 }
 
 impl Segments {
@@ -96,7 +96,25 @@ impl Segments {
 
     /// The extent of the archive before a segment, unless its header is damaged.
     pub(super) fn base_of(&self, index: usize) -> Option<Extent> {
-        self.read(self.starts[index], HEADER_BYTES as u64).ok().map(|segment| segment.base())
+        self.try_base_of(index).ok()?
+    }
+
+    /// Like [`base_of`](Segments::base_of), but fails for an error that shows no damage.
+    fn try_base_of(&self, index: usize) -> Result<Option<Extent>, ArchiveError> {
+        match self.read(self.starts[index], HEADER_BYTES as u64) {
+            Ok(segment) => Ok(Some(segment.base())),
+            Err(ArchiveError::Damaged { .. }) => Ok(None),
+            Err(ArchiveError::Io { source, .. }) if is_unreadable(&source) => Ok(None),
+            Err(error @ ArchiveError::Io { .. }) => Err(error),
+        }
+    }
+
+    /// The extent before the first of these segments whose header is intact.
+    fn first_base(
+        &self,
+        mut indexes: impl Iterator<Item = usize>,
+    ) -> Result<Option<Extent>, ArchiveError> {
+        indexes.find_map(|index| self.try_base_of(index).transpose()).transpose()
     }
 
     /// Returns the segment that holds a slot, and the extent after it. Returns `None` if either is
@@ -113,7 +131,7 @@ impl Segments {
         slots: Range<Slot>,
         bytes_max: usize,
     ) -> Salvage {
-        self.search(slots, bytes_max).0
+        self.search(slots, bytes_max).found
     }
 
     /// Implements [`Repair::find_copies`](crate::rsm::repair::Repair::find_copies).
@@ -124,9 +142,10 @@ impl Segments {
     ) -> Salvage {
         // A node that lost its snapshot restarts with a shorter archive. The files past that end
         // may hold the last copy of an entry, without which no peer can send it a new snapshot.
-        if slots.end > self.extent.end
-            && let Ok(starts) = self.list()
-        {
+        if slots.end > self.extent.end {
+            let Ok(starts) = self.list() else {
+                return Salvage { end: slots.start, ..Salvage::default() };
+            };
             let files = Arc::clone(&self.files);
             let mut all = Segments::new(files, &self.folder, self.fingerprint, self.segment_bytes);
             all.end_at(starts, Extent { end: Slot(u64::MAX), ..self.extent }, u64::MAX);
@@ -135,11 +154,11 @@ impl Segments {
         self.salvage(slots, bytes_max)
     }
 
-    /// Like [`salvage`](Segments::salvage). Also describes the first fault in the files.
-    fn search(&self, slots: Range<Slot>, bytes_max: usize) -> (Salvage, Option<String>) {
+    fn search(&self, slots: Range<Slot>, bytes_max: usize) -> Search {
         let end = slots.end.min(self.extent.end);
         let mut found = Salvage { end: slots.end, ..Salvage::default() };
         let mut fault = None;
+        let mut obstacle = None;
         let mut bytes = 0;
         if slots.start < self.start_of(0) {
             found.holes.push(slots.start..self.start_of(0));
@@ -148,7 +167,14 @@ impl Segments {
         let first = self.count_up_to(slots.start).saturating_sub(1);
         'segments: for index in (first..self.starts.len()).take_while(|it| self.starts[*it] < end) {
             let span = self.span(index);
-            let scan = span.scan();
+            let scan = match span.scan() {
+                Ok(scan) => scan,
+                Err(error) => {
+                    found.end = span.slots.start.max(slots.start);
+                    obstacle = Some(error);
+                    break;
+                }
+            };
             fault = fault.or(scan.fault.map(|what| format!("{}: {what}", span.path.display())));
             found.holes.extend(scan.left.holes);
             for (slot, body) in scan.left.entries.into_iter().filter(|it| slots.contains(&it.0)) {
@@ -172,28 +198,43 @@ impl Segments {
             }
             is_adjacent
         });
-        (found, fault)
+        Search { found, fault, obstacle }
+    }
+
+    /// Searches a part that is to be repaired, and returns its entries and its first fault.
+    fn search_part(
+        &self,
+        from: Extent,
+        to: Extent,
+    ) -> Result<(Salvage, Option<String>), ArchiveError> {
+        let search = self.search(from.end..to.end, REPAIR_BYTES_MAX as usize);
+        search.obstacle.map_or(Ok((search.found, search.fault)), Err)
     }
 
     /// Implements [`Repair::inspect`](crate::rsm::repair::Repair::inspect).
-    pub(in crate::storage::archive) fn inspect(&self, cut: Extent, slot: Slot) -> Option<Damage> {
+    pub(in crate::storage::archive) fn inspect(
+        &self,
+        cut: Extent,
+        slot: Slot,
+    ) -> Result<Option<Damage>, ArchiveError> {
         let slot = slot.max(cut.end);
         // A transfer has skipped entries after this slot, so no extent says what came before.
         if slot >= self.extent.end || self.gaps.iter().any(|gap| *gap > slot) {
-            return None;
+            return Ok(None);
         }
         let next = self.count_up_to(slot);
-        let to = (next..self.starts.len()).find_map(|it| self.base_of(it)).unwrap_or(self.extent);
+        let to = self.first_base(next..self.starts.len())?.unwrap_or(self.extent);
         let kept = (0..next).rev().take_while(|index| self.start_of(index + 1) > cut.end);
-        let from = kept.filter_map(|index| self.base_of(index)).next();
         // The others may have removed the cut entries, so those are rewritten only if intact.
-        let from = from.filter(|from| from.end >= cut.end || self.leads_from(*from, cut));
-        let from = from.unwrap_or(cut);
+        let from = match self.first_base(kept)? {
+            Some(from) if from.end >= cut.end || self.leads_from(from, cut)? => from,
+            Some(_) | None => cut,
+        };
 
-        let (mut left, fault) = self.search(from.end..to.end, REPAIR_BYTES_MAX as usize);
+        let (mut left, fault) = self.search_part(from, to)?;
         let is_complete = from.and_all(self.hash_switch, &left.entries) == to;
         if is_complete && fault.is_none() {
-            return None;
+            return Ok(None);
         }
         // All checksums are right, so any of the entries may be the wrong one.
         if !is_complete && left.holes.is_empty() {
@@ -201,13 +242,13 @@ impl Segments {
         }
         let path = SEGMENT.path(&self.folder, from.end);
         let what = fault.unwrap_or_else(|| format!("{}: hash mismatch", path.display()));
-        Some(Damage { from, to, hash_switch: self.hash_switch, left, what })
+        Ok(Some(Damage { from, to, hash_switch: self.hash_switch, left, what }))
     }
 
     /// Whether all entries between two extents are intact.
-    fn leads_from(&self, from: Extent, to: Extent) -> bool {
-        let found = self.salvage(from.end..to.end, REPAIR_BYTES_MAX as usize);
-        from.and_all(self.hash_switch, &found.entries) == to
+    fn leads_from(&self, from: Extent, to: Extent) -> Result<bool, ArchiveError> {
+        let (found, _) = self.search_part(from, to)?;
+        Ok(from.and_all(self.hash_switch, &found.entries) == to)
     }
 
     /// Implements [`Repair::rewrite`](crate::rsm::repair::Repair::rewrite).
@@ -261,12 +302,13 @@ impl Segments {
         let mut moved = Segments::new(files, &self.folder, self.fingerprint, self.segment_bytes);
         (moved.starts, moved.extent, moved.offset) = (starts, to, u64::MAX);
         let last = moved.starts.len().checked_sub(1);
-        let base = last.and_then(|last| moved.base_of(last));
+        let Ok(base) = moved.first_base(last.into_iter()) else { return false };
         if let Some(base) = base {
             moved.offset = HEADER_BYTES as u64 + to.size().saturating_sub(base.size());
         }
         // Intact entries with another hash are of another history, which is no damage.
-        let is_damaged = last.is_none_or(|last| moved.span(last).scan().fault.is_some());
+        let has_fault = |last| moved.span(last).scan().is_ok_and(|scan| scan.fault.is_some());
+        let is_damaged = last.is_none_or(has_fault);
         if is_damaged {
             self.end_at(moved.starts, to, moved.offset);
         }
