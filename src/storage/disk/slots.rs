@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::blocks::Blocks;
+
 /// An open file with two slots.
 #[derive(Debug)]
 pub struct Slots {
@@ -20,6 +22,9 @@ pub struct Slots {
 pub enum Found {
     /// The newer of the undamaged values.
     Value(Vec<u8>),
+    /// The value beside an unreadable slot, which may have held a newer one. The file must be
+    /// [replaced](Slots::replace), because a write to that slot would fail.
+    BesideUnreadable(Vec<u8>),
     /// Neither slot was ever written.
     Nothing,
     /// The file has content, but no undamaged value.
@@ -31,6 +36,7 @@ pub const VALUE_BYTES_MAX: usize = SLOT_BYTES - HEADER_BYTES;
 
 const SLOT_BYTES: usize = 512;
 const SLOT_DISTANCE: u64 = 4096;
+const FILE_BYTES: usize = SLOT_DISTANCE as usize + SLOT_BYTES;
 /// The checksum (CRC-32), the generation and the length of the value.
 const HEADER_BYTES: usize = 4 + 8 + 2;
 
@@ -56,15 +62,33 @@ impl Slots {
     }
 
     fn of(file: File) -> io::Result<(Slots, Found)> {
-        let slots = [read(&file, 0)?, read(&file, SLOT_DISTANCE)?];
+        let Blocks { mut bytes, unreadable } = Blocks::of_file(&file, FILE_BYTES as u64)?;
+        bytes.resize(FILE_BYTES, 0);
+        let slots = [&bytes[..SLOT_BYTES], &bytes[SLOT_DISTANCE as usize..]];
         // A power cut tears only the slot being written. The other has the last completed write.
-        let whole = slots.iter().filter_map(parse).max_by_key(|(age, _)| *age);
+        let whole = slots.into_iter().filter_map(parse).max_by_key(|(age, _)| *age);
         let is_blank = slots.iter().all(|slot| slot.iter().all(|byte| *byte == 0));
         Ok(match whole {
-            Some((generation, value)) => (Slots { file, generation }, Found::Value(value)),
-            None if is_blank => (Slots { file, generation: 0 }, Found::Nothing),
+            Some((generation, value)) if unreadable.is_empty() => {
+                (Slots { file, generation }, Found::Value(value))
+            }
+            Some((generation, value)) => {
+                (Slots { file, generation }, Found::BesideUnreadable(value))
+            }
+            None if is_blank && unreadable.is_empty() => {
+                (Slots { file, generation: 0 }, Found::Nothing)
+            }
             None => (Slots { file, generation: 0 }, Found::Damaged),
         })
+    }
+
+    /// Atomically replaces the file by one with this value in both slots, and opens it.
+    pub(crate) fn replace(path: &Path, value: &[u8]) -> io::Result<Slots> {
+        let mut content = encode(2, value).to_vec();
+        content.resize(SLOT_DISTANCE as usize, 0);
+        content.extend(encode(1, value));
+        super::sync::replace(path, &content)?;
+        Slots::open(path).map(|(slots, _)| slots)
     }
 
     /// Overwrites the slot with the older value, and syncs the file.
@@ -77,14 +101,8 @@ impl Slots {
     ///
     /// If the value is longer than [`VALUE_BYTES_MAX`].
     pub fn write(&mut self, value: &[u8]) -> io::Result<()> {
-        assert!(value.len() <= VALUE_BYTES_MAX, "a value fits its slot");
         self.generation += 1;
-        let mut slot = [0; SLOT_BYTES];
-        slot[4..12].copy_from_slice(&self.generation.to_le_bytes());
-        slot[12..14].copy_from_slice(&(value.len() as u16).to_le_bytes());
-        slot[HEADER_BYTES..HEADER_BYTES + value.len()].copy_from_slice(value);
-        let checksum = crc32fast::hash(&slot[4..]);
-        slot[..4].copy_from_slice(&checksum.to_le_bytes());
+        let slot = encode(self.generation, value);
         // The slots lie in different blocks, so a torn block cannot take both. The sync makes this
         // one durable before the next write overwrites the other.
         self.file.write_all_at(&slot, self.generation % 2 * SLOT_DISTANCE)?;
@@ -92,19 +110,18 @@ impl Slots {
     }
 }
 
-fn read(file: &File, offset: u64) -> io::Result<[u8; SLOT_BYTES]> {
+fn encode(generation: u64, value: &[u8]) -> [u8; SLOT_BYTES] {
+    assert!(value.len() <= VALUE_BYTES_MAX, "a value fits its slot");
     let mut slot = [0; SLOT_BYTES];
-    let mut filled = 0;
-    while filled < SLOT_BYTES {
-        match file.read_at(&mut slot[filled..], offset + filled as u64)? {
-            0 => break,
-            count => filled += count,
-        }
-    }
-    Ok(slot)
+    slot[4..12].copy_from_slice(&generation.to_le_bytes());
+    slot[12..14].copy_from_slice(&(value.len() as u16).to_le_bytes());
+    slot[HEADER_BYTES..HEADER_BYTES + value.len()].copy_from_slice(value);
+    let checksum = crc32fast::hash(&slot[4..]);
+    slot[..4].copy_from_slice(&checksum.to_le_bytes());
+    slot
 }
 
-fn parse(slot: &[u8; SLOT_BYTES]) -> Option<(u64, Vec<u8>)> {
+fn parse(slot: &[u8]) -> Option<(u64, Vec<u8>)> {
     let (checksum, rest) = slot.split_at(4);
     if checksum != crc32fast::hash(rest).to_le_bytes() {
         return None;

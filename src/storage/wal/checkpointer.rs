@@ -27,6 +27,12 @@ impl Checkpointer {
         run(self.sled.as_ref(), step)
     }
 
+    /// Waits for the previous step, and adds a flush without any changes.
+    pub(super) fn flush(&mut self) -> Result<(), Error> {
+        self.wait()?;
+        self.sled.apply(&Step::default())
+    }
+
     /// Waits for the previous step, and starts `step` in the background.
     pub(super) fn begin(&mut self, step: Step) -> Result<(), Error> {
         // Each step builds on the one before, so none may follow a step that has failed.

@@ -3,7 +3,7 @@
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,11 +16,9 @@ use rustix::fs::Advice;
 use super::checkpointer;
 use super::error::Error;
 use super::journal::Step;
+pub(super) use crate::storage::disk::blocks::BLOCK_BYTES;
+use crate::storage::disk::blocks::{self, Blocks};
 use crate::storage::disk::sync;
-
-/// The unit in which a disk writes. A crash during a write may destroy each block that the write
-/// touches, even the unchanged bytes.
-pub(super) const BLOCK_BYTES: usize = 4 << 10;
 
 /// The size of one area of the tail file's ring. Tests use small areas, so that the ring wraps.
 pub(super) const AREA_BYTES: usize = if cfg!(test) { 256 << 10 } else { 2 << 20 };
@@ -46,7 +44,10 @@ pub(super) trait Device: Debug + Send {
     fn open_tail(&self) -> io::Result<Arc<dyn TailFile>>;
 
     /// Syncs the tail file and reads it from the disk, not from the page cache.
-    fn read_tail(&self) -> io::Result<Vec<u8>>;
+    fn read_tail(&self) -> io::Result<Blocks>;
+
+    /// Returns the offsets of the tail file's unreadable blocks, without keeping its content.
+    fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>>;
 
     /// The free space on the disk; 0 if it is unknown.
     fn free_bytes(&self) -> u64;
@@ -115,10 +116,17 @@ impl OsDevice {
         self.create(bytes, PIECE_BYTES)
     }
 
+    fn open_to_read(&self) -> io::Result<File> {
+        let file = File::open(&self.tail)?;
+        // Without read-ahead, Linux caches the file page by page.
+        rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
+        Ok(file)
+    }
+
     fn create(&self, bytes: usize, piece_bytes: usize) -> io::Result<()> {
         let parent = sync::parent(&self.tail);
         // The file gets its name only after its last sync, so a crash leaves no partial tail.
-        let new = tempfile::NamedTempFile::new_in(parent)?;
+        let new = sync::temporary_in(parent)?;
         for at in (0..bytes).step_by(piece_bytes) {
             write_zeros(new.as_file(), at..at + piece_bytes)?;
             sync::data(new.as_file())?;
@@ -153,19 +161,24 @@ impl Device for OsDevice {
         Ok(Arc::new(OpenOptions::new().read(true).write(true).open(&self.tail)?))
     }
 
-    fn read_tail(&self) -> io::Result<Vec<u8>> {
-        if self.is_read_only {
-            return fs::read(&self.tail);
-        }
+    fn read_tail(&self) -> io::Result<Blocks> {
         // A killed process may have left a record that is not synced, and a failed sync one that
         // only the page cache has. The node relies on each record read here, so it must be durable.
-        sync::drop_cache(&self.tail)?;
-        let mut file = File::open(&self.tail)?;
-        // Without read-ahead, Linux caches the file page by page.
-        rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
-        let mut content = Vec::with_capacity(file.metadata()?.len() as usize + 1);
-        file.read_to_end(&mut content)?;
-        Ok(content)
+        if !self.is_read_only {
+            sync::drop_cache(&self.tail)?;
+        }
+        Blocks::of_file(&self.open_to_read()?, u64::MAX)
+    }
+
+    fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>> {
+        let (file, length) = (self.open_to_read()?, self.tail_bytes()?);
+        let mut area = Blocks::default();
+        let mut unreadable = Vec::new();
+        for start in (0..length).step_by(AREA_BYTES) {
+            area.fill(&file, start as u64..length.min(start + AREA_BYTES) as u64)?;
+            unreadable.extend(area.unreadable.iter().map(|at| start + at));
+        }
+        Ok(unreadable)
     }
 
     fn free_bytes(&self) -> u64 {
@@ -196,7 +209,7 @@ impl TailFile for File {
     }
 
     fn read(&self, bytes: &mut [u8], at: usize) -> io::Result<()> {
-        self.read_exact_at(bytes, at as u64)
+        blocks::read_exact(self, bytes, at as u64)
     }
 
     fn sync(&self) -> io::Result<()> {

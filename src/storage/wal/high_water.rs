@@ -14,10 +14,20 @@ use super::log_codec::Mark;
 use crate::storage::disk::slots::{Found, Slots};
 use crate::wire::codec;
 
+const LOG_TARGET: &str = "indelible::wal::store";
+
+/// The mark that the file holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct StoredMark {
+    pub(super) mark: Mark,
+    /// Whether the other slot is unreadable, and so may have held a higher mark or promise.
+    pub(super) may_be_outdated: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct HighWater {
     slots: Slots,
-    written: Mark,
+    written: StoredMark,
     at: Instant,
 }
 
@@ -39,36 +49,45 @@ impl HighWater {
     }
 
     /// Reads the mark without opening the file for writing.
-    pub(super) fn read(path: &Path) -> Result<Mark, Error> {
+    pub(super) fn read(path: &Path) -> Result<StoredMark, Error> {
         decode(Slots::read(path).map_err(|error| Error::io(path, error))?, path)
     }
 
-    pub(super) fn written(&self) -> Mark {
+    pub(super) fn written(&self) -> StoredMark {
         self.written
     }
 
     /// Whether `mark` must be written to the file before the latest commit is acknowledged.
     pub(super) fn is_due(&self, mark: Mark) -> bool {
         // Commits without a new promise share one write per interval, to save each a second sync.
-        mark.is_due_after(self.written) || self.at.elapsed() >= WRITE_INTERVAL
+        mark.is_due_after(self.written.mark) || self.at.elapsed() >= WRITE_INTERVAL
     }
 
     /// Writes and syncs the mark, unless the file already holds it.
     pub(super) fn raise(&mut self, mark: Mark, path: &Path) -> Result<(), Error> {
-        if mark != self.written {
-            let written = self.slots.write(&codec::encode(&mark));
-            written.map_err(|error| Error::io(path, error))?;
-            self.written = mark;
+        let io = |error| Error::io(path, error);
+        if self.written.may_be_outdated {
+            self.slots = Slots::replace(path, &codec::encode(&mark)).map_err(io)?;
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{}: replaced the file, which had an unreadable block. Check the disk for errors",
+                path.display()
+            );
+        } else if mark != self.written.mark {
+            self.slots.write(&codec::encode(&mark)).map_err(io)?;
         }
+        self.written = StoredMark { mark, may_be_outdated: false };
         self.at = Instant::now();
         Ok(())
     }
 }
 
-fn decode(found: Found, path: &Path) -> Result<Mark, Error> {
+fn decode(found: Found, path: &Path) -> Result<StoredMark, Error> {
+    let may_be_outdated = matches!(found, Found::BesideUnreadable(_));
     let what = match found {
-        Found::Value(value) => {
-            return codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()));
+        Found::Value(value) | Found::BesideUnreadable(value) => {
+            let mark = codec::decode(&value).map_err(|it| Error::damaged(path, it.to_string()))?;
+            return Ok(StoredMark { mark, may_be_outdated });
         }
         // A finished store has a mark, and a power cut tears at most one slot. So both cases are
         // damage, and a default mark would hide any loss in the log.

@@ -69,6 +69,10 @@ pub(super) struct LoadedLog<V> {
     last: Option<Position>,
     /// The keys after the signpost in sled, left by an interrupted step.
     ignored: Vec<u64>,
+    /// Whether the tail ends in an incomplete record.
+    pub(super) has_torn_record: bool,
+    /// The offsets of the tail's unreadable blocks; `None` if the tail was not read.
+    unreadable: Option<Vec<usize>>,
 }
 
 /// The log, opened for writing.
@@ -104,6 +108,8 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
         fills: VecDeque::new(),
         last: None,
         ignored: Vec::new(),
+        has_torn_record: false,
+        unreadable: None,
     };
     // A crash within a step may leave two signposts. The lower one is valid until the step ends.
     let signpost = found.values.iter().enumerate().find_map(|(at, (number, value))| {
@@ -116,16 +122,17 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
     };
     // The keys above it are a part of that step, with gaps. The tail still has their values.
     found.ignored = found.values.drain(at..).skip(1).map(|(number, _)| number).collect();
-    // The signpost is written before the first record, so its fill may be empty after a crash.
     found.fills.push_back(signpost);
-    found.last = Some(Position { fill: signpost.fill, used: 0 });
+    let tail = tail::read(found.device.as_ref(), signpost.fill)?;
+    // Writing continues after the last complete record, and overwrites a torn one.
+    found.last = Some(tail.end);
+    found.has_torn_record = tail.has_torn_record;
+    found.unreadable = Some(tail.unreadable);
     let mut newest = BTreeMap::new();
-    for record in tail::read(found.device.as_ref(), signpost.fill)? {
+    for record in tail.records {
         if found.fills.back().is_none_or(|start| start.fill != record.fill) {
             found.fills.push_back(FillStart { first: record.first, fill: record.fill });
         }
-        // Writing continues after the last complete record, and overwrites a torn one.
-        found.last = Some(Position { fill: record.fill, used: record.end });
         newest.extend((record.first..).zip(record.values));
     }
     for (number, (place, value)) in newest {
@@ -155,7 +162,9 @@ impl<V> LoadedLog<V> {
         torn: Range<u64>,
         left: Range<u64>,
     ) -> Result<Journal, Error> {
-        let LoadedLog { device, fingerprint, mut in_tail, fills, last, ignored, .. } = self;
+        let LoadedLog {
+            device, fingerprint, mut in_tail, fills, last, ignored, unreadable, ..
+        } = self;
         let path = device.tail_path();
         let sled = Arc::<dyn Sled>::from(sled);
         let worker = device.start_worker(Arc::clone(&sled));
@@ -168,8 +177,12 @@ impl<V> LoadedLog<V> {
         let trimmed = left.start..signpost.map_or(left.end, |it| it.first.min(left.end));
         sled.begin(Step { values: removed.collect(), trimmed, preallocation: None })?;
         sled.wait()?;
+        let tail = Tail::open(device.as_ref(), last)?;
+        // A tail with commits is not searched again: a block that fails only now may hold one.
+        let unreadable = unreadable.map_or_else(|| device.find_unreadable_blocks(), Ok);
+        tail.erase(&unreadable.map_err(|error| Error::io(path, error))?)?;
         let mut journal = Journal {
-            tail: Tail::open(device.as_ref(), last)?,
+            tail,
             device,
             fingerprint,
             sled,
@@ -309,6 +322,13 @@ impl Journal {
         self.sled.wait()
     }
 
+    /// Moves all values to sled for a clean stop.
+    fn close(&mut self) -> Result<(), Error> {
+        self.drain_tail(Vec::new())?;
+        // That flush may hold the whole log. As the last one, its damage would pass for a torn end.
+        self.sled.flush()
+    }
+
     /// Builds the step that writes all tail values before `signpost`, and `newest`, to sled.
     fn next_step(
         &mut self,
@@ -355,7 +375,7 @@ impl Drop for Journal {
                 target: LOG_TARGET,
                 "{path}: skipping the shutdown checkpoint: not enough free space. No data is lost"
             );
-        } else if let Err(error) = self.drain_tail(Vec::new()) {
+        } else if let Err(error) = self.close() {
             tracing::warn!(target: LOG_TARGET, "{error}");
         }
     }

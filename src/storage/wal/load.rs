@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use super::device::{Device, OsDevice};
 use super::error::Error;
 use super::group;
+use super::high_water::StoredMark;
 use super::identity::Identity;
 use super::journal::{self, LoadedLog};
 use super::log_codec::{self, DecodedLog, Fault, Mark};
@@ -21,6 +23,16 @@ pub(super) struct AcceptedLog {
     pub(super) found: LoadedLog<Bytes>,
     pub(super) decoded: DecodedLog,
     pub(super) condition: Condition,
+}
+
+impl AcceptedLog {
+    /// Whether this log has any of the commits that `other` has lost.
+    fn fills_gap_of(&self, other: &AcceptedLog) -> bool {
+        let is_still_lost = |gap: &Range<u64>| {
+            self.decoded.lost.iter().any(|own| own.start <= gap.start && gap.end <= own.end)
+        };
+        !other.decoded.lost.iter().all(is_still_lost)
+    }
 }
 
 /// The condition of sled's file.
@@ -46,7 +58,7 @@ pub(super) fn read(
     store: &Path,
     device: OsDevice,
     identity: &Identity,
-    written: Mark,
+    written: StoredMark,
 ) -> Result<AcceptedLog, Error> {
     sled_repair::refuse_blobs(&store.join("log"))?;
     let sled = read_sled_file(store)?;
@@ -71,12 +83,13 @@ pub(super) fn readable_values(store: &Path, fingerprint: u32) -> Result<Vec<(u64
 
 impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
     /// Reads the log, whose high-water mark is `written`.
-    pub(super) fn load(&self, written: Mark) -> Result<AcceptedLog, Error> {
+    pub(super) fn load(&self, stored: StoredMark) -> Result<AcceptedLog, Error> {
         // No summary and no mark reveals the commits of the last second that such damage hides.
         let Some(torn_end) = self.sled.torn_end() else {
             let what = "the end of the file `log/db` is missing or unreadable";
             return Err(Error::damaged(self.store, what));
         };
+        let written = stored.mark;
         let mut values = None;
         if self.sled.is_intact(torn_end) {
             values = self.sled.values(torn_end).map_err(|error| sled_error(self.store, error))?;
@@ -85,13 +98,39 @@ impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
             Some(values) => self.load_intact(values, torn_end, written),
             None => self.salvage(torn_end, written),
         };
+        if stored.may_be_outdated {
+            return self.require_flawless(first_attempt?, torn_end);
+        }
         match first_attempt {
             // The end was not torn after all. The frames after it or the tail may have the rest.
             Err(refusal @ Error::Damaged { .. }) => self
                 .salvage(self.sled.last_end(), written)
                 .map_err(|error| if matches!(error, Error::Io { .. }) { error } else { refusal }),
+            Ok(first) if !first.decoded.lost.is_empty() => {
+                match self.salvage(self.sled.last_end(), written) {
+                    // A healed log keeps its gap, and must not be rewritten at every start.
+                    Ok(second) if second.fills_gap_of(&first) => Ok(second),
+                    Err(error @ Error::Io { .. }) => Err(error),
+                    Ok(_) | Err(_) => Ok(first),
+                }
+            }
             outcome => outcome,
         }
+    }
+
+    /// Accepts a log without its newest mark. Only that mark has the promise that a gap may have
+    /// held, and only that mark shows whether a torn end was acknowledged.
+    fn require_flawless(&self, log: AcceptedLog, end: End) -> Result<AcceptedLog, Error> {
+        let has_gap = !log.decoded.lost.is_empty() || matches!(log.condition, Condition::Damaged);
+        let has_torn_end = end != self.sled.last_end()
+            || !log.decoded.torn.is_empty()
+            || log.found.has_torn_record;
+        if has_gap || has_torn_end {
+            let what = "the file `high-water` has an unreadable block and the log is incomplete, \
+                so a promise or a vote may be lost";
+            return Err(Error::damaged(self.store, what));
+        }
+        Ok(log)
     }
 
     /// The values that a salvage confirms, whether or not the node may vote from them.

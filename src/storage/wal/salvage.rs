@@ -42,7 +42,8 @@
 //! outdated signpost, or a second one from an interrupted step, changes nothing.
 //!
 //! **An unreadable block** is retried, and then counts as damage, never as a torn end. In the last
-//! flush, it may hide a whole commit, so the store refuses to open.
+//! flush, or where the tail's next record could be, it may hide a whole commit, so the store
+//! refuses to open.
 //!
 //! **The end of the log.** A hole may hide whole commits, and no later summary reveals those at the
 //! end. So the log must end in a current view, beyond each doubtful value and signpost. As always,
@@ -58,6 +59,7 @@ use super::error::Error;
 use super::group::{self, ValueError};
 use super::log_codec::{self, Fault};
 use super::tail::{self, Fill};
+use crate::storage::disk::blocks::Blocks;
 
 /// Some of the values that sled or the tail held at one moment, with their numbers.
 #[derive(Debug)]
@@ -139,16 +141,22 @@ pub(super) fn salvage(
             if !evidence.runs.is_empty() {
                 evidence.fault.get_or_insert(Fault::Damaged("the file `tail` is missing".into()));
             }
-            Vec::new()
+            Blocks::default()
         }
         Err(error) => return Err(Error::io(device.tail_path(), error)),
     };
-    evidence.runs.extend(tail::newest_run(&content));
+    evidence.runs.extend(tail::newest_run(&content.bytes));
+    // An unreadable block may also hide the newest run itself.
+    let mut may_hide_record = tail::may_hide_record(&content, area_bytes, &[]);
     for run in evidence.runs.clone() {
-        let records = tail::records(&content, area_bytes, Fill::first_of(run));
+        let records = tail::records(&content.bytes, area_bytes, Fill::first_of(run));
+        may_hide_record |= tail::may_hide_record(&content, area_bytes, &records);
         let numbered = records.into_iter().flat_map(|record| (record.first..).zip(record.values));
         let values = numbered.map(|(number, (_, value))| (number, value.into())).collect();
         evidence.add(View { age: Age::Current, values, doubtful: Vec::new() });
+    }
+    if may_hide_record {
+        evidence.fault.get_or_insert(Fault::Damaged(tail::UNREADABLE_END.into()));
     }
     Ok(evidence.conclude())
 }

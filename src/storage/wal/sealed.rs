@@ -1,6 +1,5 @@
 //! Small files of a store: each holds one value after magic bytes, a format version and a checksum.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
@@ -8,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::Error;
-use crate::storage::disk::sync;
+use crate::storage::disk::{blocks, sync};
 use crate::wire::codec;
 
 pub(super) struct SealedFile {
@@ -31,9 +30,13 @@ impl SealedFile {
 
     /// Reads the value in the file; `None` if the file does not exist.
     pub(super) fn read<T: DeserializeOwned>(&self, path: &Path) -> Result<Option<T>, Error> {
-        let content = match fs::read(path) {
+        let content = match blocks::read_file(path, u64::MAX) {
             Ok(content) => content,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if blocks::is_unreadable(&error) => {
+                let what = format!("the {} file is unreadable: {error}", self.name);
+                return Err(Error::damaged(path, what));
+            }
             Err(error) => return Err(Error::io(path, error)),
         };
         let damaged = |what: String| Error::damaged(path, what);

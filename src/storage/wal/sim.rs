@@ -12,6 +12,8 @@
 //! A quarter of the seeds also corrupt copies of the files at each start ([`corruption`]).
 
 mod corruption;
+#[cfg(test)]
+mod file_ends;
 mod machine;
 mod sled_bytes;
 

@@ -9,12 +9,13 @@
 //! it. The high-water mark has the last word on that (`load`).
 
 pub(super) mod format;
+pub(super) mod padding;
 pub(super) mod pages;
 mod scan;
+mod segments;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 
@@ -24,15 +25,14 @@ use self::scan::{Scan, Stretch};
 use super::group;
 use super::salvage::{Age, View};
 use super::sled_log::SEGMENT_BYTES;
+use crate::storage::disk::blocks::{self, Readable};
 
 /// The bytes of sled's file, on a real disk or a simulated one.
-pub(super) trait Source {
+pub(super) trait Source: Readable {
     fn segment_bytes(&self) -> usize;
 
     /// The length of the file.
     fn bytes(&self) -> io::Result<u64>;
-
-    fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
 }
 
 impl Source for File {
@@ -42,10 +42,6 @@ impl Source for File {
 
     fn bytes(&self) -> io::Result<u64> {
         Ok(self.metadata()?.len())
-    }
-
-    fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        self.read_exact_at(bytes, at)
     }
 }
 
@@ -148,7 +144,7 @@ impl<S: Source> SledFile<S> {
 
     fn value(&self, location: Location) -> io::Result<Bytes> {
         let mut value = vec![0; (location.end - location.start) as usize];
-        self.source.read(&mut value, location.start)?;
+        blocks::read_exact(&self.source, &mut value, location.start)?;
         Ok(value.into())
     }
 }

@@ -38,9 +38,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::device::{BLOCK_BYTES, Sled};
+use super::device::Sled;
 use super::error::Error;
 use super::journal::Step;
+use super::sled_file::padding;
 use super::sled_repair;
 use crate::storage::disk::{hook, mode, sync, verdict};
 
@@ -229,10 +230,10 @@ impl SledLog {
     /// Writes the padding, and flushes it together with all earlier changes.
     fn pad_and_flush(&self) -> Result<(), Error> {
         // The next flush rewrites the last block of this one. If a power cut tears that block, only
-        // padding is lost. The value must differ each time: sled skips writes that change nothing.
-        let mut padding = vec![0; BLOCK_BYTES];
-        fastrand::fill(&mut padding[..8]);
+        // padding is lost.
         let tree = self.db.open_tree(PADDING).map_err(|error| self.error(error))?;
+        let previous = tree.get(PADDING).map_err(|error| self.error(error))?;
+        let padding = padding::next(previous.as_deref());
         tree.insert(PADDING, padding).map_err(|error| self.error(error))?;
         self.db.flush().map(drop).map_err(|error| self.error(error))
     }

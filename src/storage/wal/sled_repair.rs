@@ -20,7 +20,8 @@ use bytes::Bytes;
 use super::error::Error;
 use super::sled_file::format::Index;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
-use crate::storage::disk::{ballast, sync};
+use crate::storage::disk::space::Space;
+use crate::storage::disk::{ballast, blocks, sync};
 
 const LOG_TARGET: &str = "indelible::wal::sled_log";
 
@@ -60,8 +61,23 @@ pub(super) fn open_intact(folder: &Path, values: &[(u64, Bytes)]) -> Result<Sled
 
 /// Replaces the file by a new one with these values, and opens it.
 pub(super) fn rewrite(folder: &Path, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
-    write_copy(folder, values)?;
+    if let Err(error) = write_copy(folder, values) {
+        return Err(with_needed_space(error, folder, needed_bytes(values)));
+    }
     SledLog::open(folder)
+}
+
+/// Adds to the error of a full disk how much space a repair needs.
+fn with_needed_space(failure: Error, folder: &Path, needed_bytes: u64) -> Error {
+    let Error::Full { error, .. } = failure else { return failure };
+    let free =
+        Space::of(folder).map(|space| format!(", but only {} MiB are free", space.free >> 20));
+    let why = format!(
+        "the file is corrupted, and its repair needs {} MiB of free space{} ({error})",
+        needed_bytes.div_ceil(1 << 20),
+        free.unwrap_or_default()
+    );
+    Error::io(&folder.join("db"), io::Error::new(error.kind(), why))
 }
 
 /// Copies the values to a new file if the present one is far larger than they need. The cleaner
@@ -107,7 +123,9 @@ fn write_copy(folder: &Path, values: &[(u64, Bytes)]) -> Result<(), Error> {
     fs::create_dir(&rewritten).map_err(io)?;
     // A failed write inside sled ends the process, so a full disk or quota must show before that.
     let trial = rewritten.join("space");
-    ballast::hold(&trial, needed_bytes(values)).and_then(|()| ballast::free(&trial)).map_err(io)?;
+    let held = ballast::hold(&trial, needed_bytes(values));
+    // A failed allocation may have taken all the space that was left.
+    held.and(ballast::free(&trial)).map_err(io)?;
 
     let changes = values.iter().map(|(number, value)| (*number, Some(value.as_ref())));
     SledLog::open(&rewritten)?.change(changes)?;
@@ -216,9 +234,12 @@ pub(super) fn set_aside_unusable(folder: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the content of a file, if it is followed by a trailer that ends in its CRC-32.
+/// Returns the content of a file, if it is readable and its trailer ends in its CRC-32.
 fn checked_content(path: &Path, trailer_bytes: usize) -> Result<Option<Vec<u8>>, Error> {
-    let mut content = fs::read(path).map_err(|error| Error::io(path, error))?;
+    let mut content = match blocks::read_file(path, u64::MAX) {
+        Err(error) if blocks::is_unreadable(&error) => return Ok(None),
+        read => read.map_err(|error| Error::io(path, error))?,
+    };
     let trailer = content.split_off(content.len().saturating_sub(trailer_bytes));
     let checksum = crc32fast::hash(&content).to_le_bytes();
     Ok((!content.is_empty() && trailer.ends_with(&checksum)).then_some(content))

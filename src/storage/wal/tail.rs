@@ -24,7 +24,9 @@
 //!
 //! Each record is written only after the previous record is on disk. [`read`] collects all complete
 //! records, and `log_codec` checks their sequence numbers. An incomplete last record was never
-//! acknowledged; any other missing record is damage.
+//! acknowledged; any other missing record is damage. An unreadable block is no torn write, so the
+//! log is refused if such a block lies where the next record could be. Any other unreadable block
+//! is at worst a gap, and is overwritten with zeros before the first commit.
 
 use std::io;
 use std::ops::Range;
@@ -33,6 +35,13 @@ use std::sync::Arc;
 
 use super::device::{AREA_BYTES, BLOCK_BYTES, Device, OsDevice, TailFile, write_zeros};
 use super::error::Error;
+use crate::storage::disk::blocks::Blocks;
+
+const LOG_TARGET: &str = "indelible::wal::journal";
+
+/// The reason for refusing a log whose last record may be unreadable.
+pub(super) const UNREADABLE_END: &str =
+    "the file `tail` has an unreadable block that may hold the last commit";
 
 /// The number of areas in the ring. With short commands the ring holds more than the untrimmed log,
 /// so most values are trimmed before they would be moved to sled.
@@ -109,6 +118,19 @@ pub(super) struct TailRecord {
     pub(super) values: Vec<(ValueLocation, Vec<u8>)>,
 }
 
+/// What a start finds in the tail.
+#[derive(Debug)]
+pub(super) struct TailContent {
+    /// The complete records, sorted by sequence number.
+    pub(super) records: Vec<TailRecord>,
+    /// The end of the last record.
+    pub(super) end: Position,
+    /// Whether an incomplete record follows.
+    pub(super) has_torn_record: bool,
+    /// The offsets of the unreadable blocks.
+    pub(super) unreadable: Vec<usize>,
+}
+
 impl ValueLocation {
     fn of(value: &[u8], at: usize) -> ValueLocation {
         ValueLocation { bytes: at..at + value.len(), checksum: crc32fast::hash(value) }
@@ -144,6 +166,16 @@ impl Fill {
     }
 }
 
+impl Position {
+    /// The places at which the next record can begin: here, in the next block, or in the next area.
+    fn next_places(self, area_bytes: usize) -> impl Iterator<Item = Position> {
+        let next_block = Position { used: self.used.next_multiple_of(BLOCK_BYTES), ..self };
+        let next_area =
+            Position { fill: Fill { count: self.fill.count + 1, ..self.fill }, used: 0 };
+        [self, next_block, next_area].into_iter().filter(move |place| place.used < area_bytes)
+    }
+}
+
 impl Tail {
     /// Opens or creates the tail file. Writing continues at `last`. Without `last` the content of
     /// the file is obsolete.
@@ -171,6 +203,23 @@ impl Tail {
         let path = path.to_owned();
         let record = Vec::new();
         Ok(Tail { path, file, checkpointer_file, area_bytes, fill, used, areas, record })
+    }
+
+    /// Overwrites these unreadable blocks, which makes the disk replace their sectors.
+    pub(super) fn erase(&self, unreadable: &[usize]) -> Result<(), Error> {
+        if unreadable.is_empty() {
+            return Ok(());
+        }
+        let erase = |at: &usize| write_zeros(self.file.as_ref(), *at..at + BLOCK_BYTES);
+        let erased = unreadable.iter().try_for_each(erase).and_then(|()| self.file.sync());
+        erased.map_err(|error| Error::io(&self.path, error))?;
+        tracing::warn!(
+            target: LOG_TARGET,
+            "{}: overwrote {} KiB that could not be read. Check the disk for errors",
+            self.path.display(),
+            unreadable.len() * (BLOCK_BYTES >> 10)
+        );
+        Ok(())
     }
 
     /// Advances to the next area of the ring, and returns the id of the new fill.
@@ -272,8 +321,8 @@ pub(super) fn create_in_pieces(path: &Path) -> Result<(), Error> {
     created.map_err(|error| Error::io(folder.tail_path(), error))
 }
 
-/// Reads the complete records of the fill `from` and of later fills, sorted by sequence number.
-pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, Error> {
+/// Reads the complete records of the fill `from` and of later fills.
+pub(super) fn read(device: &dyn Device, from: Fill) -> Result<TailContent, Error> {
     let path = device.tail_path();
     let content = match device.read_tail() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -282,10 +331,47 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
         }
         content => content.map_err(|error| Error::io(path, error))?,
     };
-    Ok(records(&content, device.area_bytes(), from))
+    let area_bytes = device.area_bytes();
+    let records = records(&content.bytes, area_bytes, from);
+    let after = |last: &TailRecord| Position { fill: last.fill, used: last.end };
+    // The signpost is written before the first record, so its fill may be empty after a crash.
+    let end = records.last().map_or(Position { fill: from, used: 0 }, after);
+    let mut has_torn_record = false;
+    for Position { fill, used } in end.next_places(area_bytes) {
+        let at = fill.area() * area_bytes + used;
+        let header = content.bytes.get(at..at + HEADER_BYTES);
+        let header = header.filter(|header| fill_of(header, fill) == Some(fill));
+        has_torn_record |= header.is_some();
+        if content.is_unreadable(at..at + record_bytes(header.unwrap_or_default())) {
+            return Err(Error::damaged(path, UNREADABLE_END));
+        }
+    }
+    Ok(TailContent { records, end, has_torn_record, unreadable: content.unreadable })
 }
 
-/// Like [`read`], for the `content` of the tail file.
+/// Whether an unreadable block may hold a record after these, in a ring of unknown size and fill.
+pub(super) fn may_hide_record(content: &Blocks, area_bytes: usize, records: &[TailRecord]) -> bool {
+    let last_value = records.last().and_then(|record| record.values.last());
+    let aligned = |end: usize| [OLD_ALIGNMENT, BLOCK_BYTES].map(|unit| end.next_multiple_of(unit));
+    let after_last = last_value.into_iter().flat_map(|(place, _)| aligned(place.bytes.end));
+    (0..content.bytes.len()).step_by(area_bytes).chain(after_last).any(|at| {
+        let length = record_bytes(content.bytes.get(at..).unwrap_or_default());
+        content.is_unreadable(at..at + length.min(area_bytes - at % area_bytes))
+    })
+}
+
+/// The length that the record at the start of `bytes` claims, and at least that of a header.
+fn record_bytes(bytes: &[u8]) -> usize {
+    HEADER_BYTES + bytes.get(4..).and_then(word).unwrap_or(0) as usize
+}
+
+/// The fill that a record's header names, if that is `from` or a later one of its run.
+fn fill_of(header: &[u8], from: Fill) -> Option<Fill> {
+    let fill = Fill { count: word(&header[16..])?, ..from };
+    (header[8..16] == from.run.to_le_bytes() && fill.count >= from.count).then_some(fill)
+}
+
+/// Returns the complete records of the fill `from` and of later fills, sorted by sequence number.
 pub(super) fn records(content: &[u8], area_bytes: usize, from: Fill) -> Vec<TailRecord> {
     let mut records = Vec::new();
     for (index, area) in content.chunks(area_bytes).enumerate().take(from.areas()) {
@@ -321,11 +407,8 @@ pub(super) fn fits(lengths: impl Iterator<Item = usize>, area_bytes: usize) -> b
 /// the result is the record's length.
 fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<TailRecord> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
-    let fill = Fill { count: word(&header[16..])?, ..from };
     // An area is not erased before its reuse, so it may hold intact records of earlier fills.
-    if header[8..16] != from.run.to_le_bytes() || fill.count < from.count {
-        return None;
-    }
+    let fill = fill_of(header, from)?;
     let length = word(&header[4..])? as usize;
     let mut body = rest.get(..length)?;
     // Such a record is torn or damaged. `log_codec` decides which, by the records that follow and
@@ -360,7 +443,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, device) = (folder.path().join("tail"), OsDevice::new(folder.path()));
         let numbers = |fill| -> Vec<u64> {
-            read(&device, fill).expect("read").iter().map(|record| record.first).collect()
+            read(&device, fill).expect("read").records.iter().map(|record| record.first).collect()
         };
         let mut tail = Tail::open(&device, None).expect("made");
         let first = tail.next_fill();
@@ -408,12 +491,11 @@ mod tests {
         packed.resize(aligned.len(), 0);
         fs::write(&path, &packed).expect("written");
 
-        let last = read(&device, fill).expect("read").pop().expect("a record");
-        let end = Position { fill: last.fill, used: last.end };
+        let end = read(&device, fill).expect("read").end;
         let mut tail = Tail::open(&device, Some(end)).expect("opens");
         assert!(tail.append(3, &[vec![2; 99]]).expect("written").is_some());
         assert!(fs::read(&path).expect("read")[..BLOCK_BYTES] == packed[..BLOCK_BYTES]);
-        let found = read(&device, fill).expect("read");
+        let found = read(&device, fill).expect("read").records;
         assert_eq!(found.iter().map(|record| record.first).collect::<Vec<_>>(), [0, 1, 2, 3]);
     }
 }

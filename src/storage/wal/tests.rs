@@ -22,6 +22,7 @@ mod salvaged;
 mod sled_files;
 mod sweeps;
 mod torn;
+mod unreadable;
 
 const NODE: NodeId = NodeId(2);
 

@@ -16,6 +16,7 @@ use super::sled_bytes::SledBytes;
 use super::{FINGERPRINT, Model, Violation};
 use crate::storage::wal::device::BLOCK_BYTES;
 use crate::storage::wal::error::Error;
+use crate::storage::wal::high_water::StoredMark;
 use crate::storage::wal::load::{AcceptedLog, Condition, LogFiles};
 use crate::storage::wal::log_codec::Mark;
 use crate::storage::wal::sled_file::SledFile;
@@ -33,6 +34,10 @@ enum Damage {
     LostHeader,
     /// Destroys several frames from a removal on, which hides that a number was used twice.
     LostRemoval,
+    /// Undoes the write of a segment's first block, which brings back the header of an earlier use.
+    LostSegmentStart,
+    /// Leaves sled's file intact.
+    UnreadableTailBlock,
 }
 
 /// Checks a torn copy and some corrupted copies of the files, whose intact log is `model`.
@@ -46,27 +51,36 @@ pub(super) fn check(rng: &mut Rng, machine: &Machine, model: &Model) -> Result<(
         let copy = machine.copy_of_tail();
         // Only the mark reveals a loss at the end. Any other damage must show without its help.
         let later_flushes = file.flushes.iter().filter(|flush| **flush > end).count();
-        let needs_mark = later_flushes <= 2 && damage != Damage::UnreadableBlock;
+        let is_unreadable = matches!(damage, Damage::UnreadableBlock | Damage::UnreadableTailBlock);
+        let needs_mark = later_flushes <= 2 && !is_unreadable;
         let mark = if needs_mark || rng.bool() { model.mark } else { model.mark_at_start };
         if mark == model.mark && rng.u8(..4) == 0 {
             copy.state().corrupt_tail(rng);
         }
-        let index = if rng.bool() { file.index() } else { Index::default() };
+        if damage == Damage::UnreadableTailBlock {
+            copy.state().make_tail_unreadable(rng);
+        }
+        // With an index, the real sled would have zeroed the old header at its start.
+        let has_index = rng.bool() && damage != Damage::LostSegmentStart;
+        let index = if has_index { file.index() } else { Index::default() };
         let outcome = check_corrupted(&files(file, &index, copy), machine, model, mark);
         let mut state = machine.state();
-        state.trace_event(format_args!("a copy with {damage:?} before offset {end}: {outcome:?}"));
+        state
+            .trace_event(format_args!("a copy with {damage:?} before position {end}: {outcome:?}"));
         state.counts.corruptions += 1;
         state.counts.salvages += u64::from(outcome? == Outcome::Salvaged);
     }
     Ok(())
 }
 
-const DAMAGES: [Damage; 5] = [
+const DAMAGES: [Damage; 7] = [
     Damage::FlippedBit,
     Damage::ZeroedBlock,
     Damage::UnreadableBlock,
     Damage::LostHeader,
     Damage::LostRemoval,
+    Damage::LostSegmentStart,
+    Damage::UnreadableTailBlock,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,9 +90,9 @@ enum Outcome {
     Refused,
 }
 
-/// Damages the file, and returns the offset at which the damage ends.
+/// Damages the file, and returns the position at which the damage ends.
 fn corrupt(rng: &mut Rng, file: &mut SledBytes, damage: Damage) -> usize {
-    let length = file.bytes.len();
+    let length = file.end();
     // Damage near the end is the hardest to tell from a torn write.
     let first = if rng.u8(..3) == 0 { file.frames.len().saturating_sub(8) } else { 0 };
     let frame = file.frames[rng.usize(first..file.frames.len())];
@@ -86,13 +100,15 @@ fn corrupt(rng: &mut Rng, file: &mut SledBytes, damage: Damage) -> usize {
     let block = at / BLOCK_BYTES * BLOCK_BYTES;
     let lost = match damage {
         Damage::FlippedBit => {
-            file.bytes[at] ^= 1 << rng.u8(..8);
+            file.overwrite(at..at + 1, |bytes| bytes[0] ^= 1 << rng.u8(..8));
             return at;
         }
         Damage::UnreadableBlock => {
-            file.unreadable = block..block + BLOCK_BYTES;
-            return file.unreadable.end;
+            file.make_unreadable(block);
+            return block + BLOCK_BYTES;
         }
+        Damage::LostSegmentStart => return file.undo_segment_start(frame),
+        Damage::UnreadableTailBlock => return 0,
         Damage::ZeroedBlock => block..block + BLOCK_BYTES,
         Damage::LostHeader => frame..frame + 16,
         Damage::LostRemoval => {
@@ -106,13 +122,17 @@ fn corrupt(rng: &mut Rng, file: &mut SledBytes, damage: Damage) -> usize {
         }
     };
     let end = lost.end.min(length);
-    file.bytes[lost.start..end].fill(0);
+    file.overwrite(lost.start..end, |bytes| bytes.fill(0));
     end
 }
 
 fn files(file: SledBytes, index: &Index, device: Machine) -> LogFiles<'static, SledBytes, Machine> {
     let sled = SledFile::read(file, index).expect("the only error is an unreadable block");
     LogFiles { store: Path::new("copy"), sled, device, fingerprint: FINGERPRINT }
+}
+
+fn stored(mark: Mark) -> StoredMark {
+    StoredMark { mark, may_be_outdated: false }
 }
 
 /// Adds a flush whose first block a power cut has garbled, together with the end of the padding.
@@ -122,17 +142,24 @@ fn check_torn_write(
     model: &Model,
     mut file: SledBytes,
 ) -> Result<(), Violation> {
-    let end = file.bytes.len();
+    let end = file.end();
     if file.flushes.last() != Some(&end) {
         return Ok(());
     }
-    file.change(model.mark.next, Some(&vec![1; rng.usize(1..3 * BLOCK_BYTES)]));
+    let mut message = vec![1; rng.usize(1..3 * BLOCK_BYTES)];
+    // Imitations are recognized only after an intact padding has followed the last start.
+    if file.flushes_since_start() > 1 && rng.bool() {
+        message.extend([1, 2].into_iter().flat_map(|tag| file.imitate_padding(tag)));
+    }
+    file.change(model.mark.next, Some(&message));
+    // If the tear reaches the padding's tag, a copy of that padding looks like a second flush.
+    file.is_cleaning_due &= end % BLOCK_BYTES <= BLOCK_BYTES - size_of::<u64>();
     file.flush();
     let block = end / BLOCK_BYTES * BLOCK_BYTES;
-    rng.fill(&mut file.bytes[block..block + BLOCK_BYTES]);
+    file.overwrite(block..block + BLOCK_BYTES, |bytes| rng.fill(bytes));
     let index = file.index();
     let expected = machine.state().sled.clone();
-    match files(file, &index, machine.copy_of_tail()).load(model.mark) {
+    match files(file, &index, machine.copy_of_tail()).load(stored(model.mark)) {
         Ok(AcceptedLog { condition: Condition::Intact { values, .. }, .. })
             if values
                 .iter()
@@ -156,7 +183,7 @@ fn check_corrupted(
     let pending = machine.state().sled.clone().split_off(&model.mark.next);
     let readable = files.confirmed_values().map_err(|error| error.to_string())?;
     check_values(&readable, model, &pending)?;
-    let log = match files.load(mark) {
+    let log = match files.load(stored(mark)) {
         Ok(log) => log,
         Err(Error::Damaged { .. }) => return Ok(Outcome::Refused),
         Err(error) => return Err(format!("corruption was reported as a different error: {error}")),

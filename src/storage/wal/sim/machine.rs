@@ -19,6 +19,7 @@ use rustix::io::Errno;
 
 use super::Counts;
 use super::sled_bytes::SledBytes;
+use crate::storage::disk::blocks::Blocks;
 use crate::storage::wal::checkpointer;
 use crate::storage::wal::device::{BLOCK_BYTES, Device, Sled, TailFile, Worker};
 use crate::storage::wal::error::Error;
@@ -51,6 +52,8 @@ pub(super) struct State {
     disk: Vec<u8>,
     synced_bytes: usize,
     dirty: BTreeSet<usize>,
+    /// The offsets of the tail file's unreadable blocks, which only copies have.
+    unreadable: Vec<usize>,
     /// The number of failed write-backs.
     errors: u64,
     pub(super) sled: BTreeMap<u64, Vec<u8>>,
@@ -89,6 +92,7 @@ impl Machine {
             disk: Vec::new(),
             synced_bytes: 0,
             dirty: BTreeSet::new(),
+            unreadable: Vec::new(),
             errors: 0,
             sled: BTreeMap::new(),
             sled_bytes: None,
@@ -236,6 +240,16 @@ impl State {
         }
     }
 
+    /// Makes one of the tail file's written blocks unreadable.
+    pub(super) fn make_tail_unreadable(&mut self, rng: &mut Rng) {
+        let blocks = self.disk.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES));
+        let written = blocks.filter(|(block, _)| ![0; BLOCK_BYTES].starts_with(block));
+        if let Some((block, at)) = rng.choice(Vec::from_iter(written)) {
+            block.fill(0);
+            self.unreadable.push(at);
+        }
+    }
+
     pub(super) fn trace_event(&mut self, event: fmt::Arguments<'_>) {
         let thread = if self.is_checkpointer() { "checkpointer" } else { "" };
         if let Some(trace) = &mut self.trace {
@@ -353,11 +367,15 @@ impl Device for Machine {
         Ok(Arc::new(OpenFile { machine: self.clone(), reported }))
     }
 
-    fn read_tail(&self) -> io::Result<Vec<u8>> {
+    fn read_tail(&self) -> io::Result<Blocks> {
         self.open_tail()?.sync()?;
         let state = &mut *self.state();
         state.cache.clone_from(&state.disk);
-        Ok(state.cache.clone())
+        Ok(Blocks { bytes: state.cache.clone(), unreadable: state.unreadable.clone() })
+    }
+
+    fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>> {
+        Ok(self.state().unreadable.clone())
     }
 
     fn free_bytes(&self) -> u64 {

@@ -16,10 +16,18 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use crate::storage::wal::group::VALUE_BYTES_MAX;
+
 pub(super) const SEGMENT_HEADER_BYTES: usize = 20;
 
 /// The maximum length of a frame's header. sled leaves a shorter rest of a segment unused.
 pub(in crate::storage::wal) const FRAME_HEADER_BYTES_MAX: usize = 32;
+
+/// The length up to which a checksum is as cheap as any other test of a frame.
+const SHORT_FRAME_BYTES: usize = 256;
+
+/// A bound on the keys in a leaf, which sled splits above 16.
+const LEAF_KEYS_MAX: usize = 256;
 
 /// The kinds of frames. The others are for blobs, which a log never has.
 const CANCELED: u8 = 1;
@@ -130,6 +138,26 @@ impl<'a> Frame<'a> {
         self.bytes
     }
 
+    /// Whether a search should compute this frame's checksum, given the bytes from its beginning to
+    /// the end of the segment. A repeated pattern can look like a long frame at every repetition.
+    pub(super) fn is_plausible(&self, bytes_left: usize) -> bool {
+        if self.bytes.len() <= SHORT_FRAME_BYTES {
+            return true;
+        }
+        match self.content() {
+            Some(Content::Set(_, value)) => value.len() <= VALUE_BYTES_MAX,
+            Some(Content::Leaf(_, values)) => {
+                values.iter().all(|(_, value)| value.len() <= VALUE_BYTES_MAX)
+            }
+            Some(Content::Cap) => {
+                self.bytes.len() - self.header_bytes + FRAME_HEADER_BYTES_MAX == bytes_left
+            }
+            // Such a frame holds no value, so the search loses nothing if it finds the next one.
+            Some(Content::OtherPage | Content::Remove(_) | Content::Merge | Content::Nothing)
+            | None => false,
+        }
+    }
+
     pub(super) fn is_intact(&self) -> bool {
         let (header, body) = self.bytes.split_at(self.header_bytes);
         let mut hasher = crc32fast::Hasher::new();
@@ -161,7 +189,8 @@ impl<'a> Frame<'a> {
 
 impl Key {
     fn of(bytes: &[u8]) -> Key {
-        let bits = bytes.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        let last = &bytes[bytes.len().saturating_sub(size_of::<u64>())..];
+        let bits = last.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
         Key { length: bytes.len(), bits }
     }
 
@@ -242,7 +271,7 @@ impl Body<'_> {
         if !is_leaf {
             return Some(Content::OtherPage);
         }
-        let count = self.reader.length()?;
+        let count = self.reader.length().filter(|count| *count <= LEAF_KEYS_MAX)?;
         let keys: Vec<Key> = (0..count).map(|_| self.key()).collect::<Option<_>>()?;
         let values = keys.into_iter().map(|key| Some((key, self.value()?)));
         let leaf = Leaf { next, is_merging, prefix_length, low, high };

@@ -1,34 +1,76 @@
 //! Finds the intact frames in sled's file, and divides them into stretches at each break.
 //!
-//! After damage, the scan searches for the next frame byte by byte, and so may find an imitation
+//! A hole that two flushes follow is damage, and any other may be a torn end, which sled erases. So
+//! the scan must miss no flush, or acknowledged commits are lost. It must not invent one either, or
+//! an intact store is refused.
+//!
+//! # Authentic frames
+//!
+//! After a hole, the scan searches for the next frame byte by byte, and so may find an imitation
 //! inside a user's message. A frame is *authentic* only if one of these facts shows that sled wrote
-//! it at that position:
+//! it at that position, and is otherwise *doubtful*:
 //!
 //! - It begins a segment, or follows an authentic frame whose length is confirmed.
 //! - The index lists it.
 //! - It ends an unbroken chain of frames that is longer than any value. An imitation of that length
 //!   would have to enclose the header of another value, whose checksum no client can predict.
+//! - It is a padding whose tag is a little above that of the newest authentic one.
+//!
+//! No proof extends backward: an imitation at the end of a value also leads to an authentic frame.
+//!
+//! # Counted tags
+//!
+//! The first tag of a file is random, and each flush adds one. No client ever sees a tag. Each
+//! flush takes more than a block, so the tag rises by at most one per block, plus one. Every real
+//! padding is within that window, and a guess is not. The first intact padding after a hole thus
+//! ends the doubt, and its tag also reveals the flushes that the hole has swallowed.
+//!
+//! A tag proves that sled wrote a frame, but not that the frame is current. So the frame must also
+//! have its segment's number, and `salvage` checks its values like any others.
+//!
+//! - **A restart** continues from the tag that sled has recovered. After a torn flush, or in a
+//!   restored copy, the same tags are issued again. But sled zeroes everything beyond its end
+//!   before the first flush is synced. If a crash interrupts that, the remains are of the one torn
+//!   flush, and a tag counts only once.
+//! - **A moved page.** sled writes each tenth padding as a whole leaf, and copies that leaf when it
+//!   cleans a segment. Either proves as much as any padding. A copy has a known tag, and is no
+//!   flush. Nor is the last padding of release 0.10.0 or earlier, which stays in a leaf of the log.
+//!   If a tear has destroyed the original's tag, the copy counts, which errs toward damage.
+//! - **An upgrade** continues from the last random tag of the earlier release. That tag is as
+//!   secret as the id of a run in the tail.
+//! - **A downgrade** writes random tags again, which prove nothing. A doubtful padding outside the
+//!   window is therefore dismissed as an imitation only if counted tags have appeared since the
+//!   last start, which is where the index ends.
+//! - **A rewritten file** is a new file, with a new first tag. Its index covers all copied values
+//!   before the node writes anything, and a hole below the end of the index is always damage.
+//! - **Before the first padding** that the scan meets, there is no window.
+//!
+//! Where tags cannot decide, a doubtful padding counts as a flush, unless a stale frame follows it
+//! before an authentic one does. Such a padding may be part of an obsolete message in an intact
+//! file. Damage within one value's length of the end of a reused segment then passes for a torn
+//! end, and only the high-water mark reveals it.
+//!
+//! # Stale frames
+//!
+//! sled does not erase a segment that it reuses. The *stale* frames of the earlier use have a lower
+//! number. An authentic frame with a higher number shows that the write of the new header was lost.
+//! The file is then scanned again, with a hole in place of that header. Without such a frame, the
+//! overwritten part is damage in the earlier use. With counted tags, it hides at most one flush.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
 use super::Source;
-use super::format::{
-    Content, FRAME_HEADER_BYTES_MAX, Frame, Index, SEGMENT_HEADER_BYTES, SegmentHeader,
-};
+use super::format::{Content, FRAME_HEADER_BYTES_MAX, Frame, Index, SEGMENT_HEADER_BYTES};
+use super::padding::{Padding, Paddings};
 use super::pages::Pages;
-use crate::storage::disk::verdict::Verdict;
+use super::segments::{Buffer, Segment, Segments};
 use crate::storage::wal::device::BLOCK_BYTES;
 use crate::storage::wal::group::VALUE_BYTES_MAX;
 
-/// How often a block is read before it counts as unreadable.
-const READ_ATTEMPTS: usize = 3;
-
 /// The length of the frame that ends a flush, with the longest header.
 const PADDING_FRAME_BYTES_MAX: u64 = (BLOCK_BYTES + 2 * FRAME_HEADER_BYTES_MAX) as u64;
-
-/// The number of random bytes with which a padding begins. The rest is zeros.
-const PADDING_TAG_BYTES: usize = 8;
 
 /// Consecutive intact frames, between which sled has written nothing else.
 #[derive(Debug, Default)]
@@ -36,7 +78,7 @@ pub(super) struct Stretch {
     pub(super) pages: Pages,
     /// Whether the frames might be imitations.
     pub(super) is_doubtful: bool,
-    /// The number of flushes that end in this stretch.
+    /// The number of flushes that end in this stretch, or that its tags reveal.
     pub(super) flushes: usize,
     /// Whether a key has changed after the last of these flushes.
     pub(super) has_open_flush: bool,
@@ -61,14 +103,6 @@ pub(super) struct Scan {
     pub(super) has_unreadable_block: bool,
 }
 
-/// A segment that may hold frames which sled needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Segment {
-    number: u64,
-    offset: u64,
-    has_header: bool,
-}
-
 struct Scanner<'a> {
     index: &'a Index,
     segment_bytes: u64,
@@ -77,104 +111,130 @@ struct Scanner<'a> {
     stretches: Vec<Stretch>,
     /// The stretch that the next frame continues; `None` after a break.
     open: Option<Stretch>,
-    last_padding: [u8; PADDING_TAG_BYTES],
+    paddings: Paddings,
+    has_authentic_frame: bool,
+    /// The segments as they would be if the frames with an unexpected number were the current ones.
+    alternatives: BTreeSet<Segment>,
 }
 
-/// Reads the whole file once, one segment at a time.
+/// Reads the whole file, one segment at a time.
 pub(super) fn scan(source: &impl Source, index: &Index) -> io::Result<Scan> {
     let segment_bytes = source.segment_bytes() as u64;
     let mut buffer = Buffer::default();
-    let (mut segments, durable) = list_segments(source, &mut buffer)?;
+    let mut segments = Segments::list(source, &mut buffer)?;
     // At its start, sled overwrites such segments with zeros, and a crash may interrupt that.
-    segments.retain(|segment| {
+    segments.used.retain(|segment| {
         let positions = segment.number * segment_bytes..(segment.number + 1) * segment_bytes;
         positions.end > index.end || index.frames.range(positions).next().is_some()
     });
-    let mut scanner = Scanner {
-        index,
-        segment_bytes,
-        oldest_tearable: durable / segment_bytes,
-        stretches: Vec::new(),
-        open: Some(Stretch::default()),
-        last_padding: [0; PADDING_TAG_BYTES],
-    };
-    // sled reuses no segment from this one on.
-    let oldest_required = durable.max(index.end) / segment_bytes;
-    let mut expected = 0;
-    for segment in segments {
-        if segment.number > oldest_required.max(expected) {
-            scanner.add_hole(oldest_required.max(expected) * segment_bytes, false);
-        } else if segment.number < expected {
-            // A misdirected write has copied a header, so the true segment cannot be read.
-            scanner.add_hole(segment.number * segment_bytes, true);
-        } else if segment.number > expected {
-            scanner.close();
-        }
-        buffer.fill(source, segment.offset)?;
-        scanner.read_segment(segment, &buffer);
-        expected = segment.number + 1;
+    let mut corrected_offsets = BTreeSet::new();
+    loop {
+        let mut scanner = Scanner::new(index, segment_bytes, segments.durable / segment_bytes);
+        scanner.read_file(source, &segments, &mut buffer)?;
+        // A segment is corrected only once, so the loop ends.
+        scanner.alternatives.retain(|segment| {
+            segments.may_lack(segment.number) && !corrected_offsets.contains(&segment.offset)
+        });
+        let Some(segment) = scanner.find_authentic_alternative(source, &mut buffer)? else {
+            let stretches = scanner.stretches;
+            return Ok(Scan { stretches, has_unreadable_block: buffer.has_failed });
+        };
+        corrected_offsets.insert(segment.offset);
+        segments.correct(segment);
     }
-    if scanner.open.is_some() {
-        scanner.add_hole(expected * segment_bytes, false);
-    }
-    Ok(Scan { stretches: scanner.stretches, has_unreadable_block: buffer.has_failed })
 }
 
-/// Lists the used segments in the order of their numbers. Also returns the position up to which
-/// their headers say that the file was durable.
-fn list_segments(source: &impl Source, buffer: &mut Buffer) -> io::Result<(Vec<Segment>, u64)> {
-    let segment_bytes = source.segment_bytes();
-    let mut segments = Vec::new();
-    let mut durable = 0;
-    let file_bytes = source.bytes()?;
-    for offset in (0..file_bytes).step_by(segment_bytes) {
-        // An unreadable header is left to `fill`, which finds and records the block.
-        let mut header = [0; SEGMENT_HEADER_BYTES];
-        let is_complete = offset + SEGMENT_HEADER_BYTES as u64 <= file_bytes;
-        if is_complete
-            && try_read(source, &mut header, offset, READ_ATTEMPTS)?
-            && let Some(header) = SegmentHeader::parse(&header)
-        {
-            let number = header.position / segment_bytes as u64;
-            segments.push(Segment { number, offset, has_header: true });
-            durable = durable.max(header.durable);
-            continue;
+impl<'a> Scanner<'a> {
+    fn new(index: &'a Index, segment_bytes: u64, oldest_tearable: u64) -> Scanner<'a> {
+        Scanner {
+            index,
+            segment_bytes,
+            oldest_tearable,
+            stretches: Vec::new(),
+            open: Some(Stretch::default()),
+            paddings: Paddings::default(),
+            has_authentic_frame: false,
+            alternatives: BTreeSet::new(),
         }
-        buffer.fill(source, offset)?;
-        // A reused segment may still hold older frames, but they come last.
-        let first = buffer.find_frame(SEGMENT_HEADER_BYTES);
-        let number = first.map(|(_, frame)| frame.segment);
-        let number = number.filter(|number| *number < u64::MAX / segment_bytes as u64);
-        segments.extend(number.map(|number| Segment { number, offset, has_header: false }));
     }
-    segments.sort_unstable();
-    Ok((segments, durable))
-}
 
-impl Scanner<'_> {
+    fn read_file(
+        &mut self,
+        source: &impl Source,
+        segments: &Segments,
+        buffer: &mut Buffer,
+    ) -> io::Result<()> {
+        // sled reuses no segment from this one on.
+        let oldest_required = self.oldest_tearable.max(self.index.end / self.segment_bytes);
+        let mut expected = 0;
+        for segment in &segments.used {
+            if segment.number > oldest_required.max(expected) {
+                self.add_hole(oldest_required.max(expected) * self.segment_bytes, false);
+            } else if segment.number < expected {
+                // A misdirected write has copied a header, so the true segment cannot be read.
+                self.add_hole(segment.number * self.segment_bytes, true);
+            } else if segment.number > expected {
+                self.close();
+            }
+            buffer.fill(source, segment.offset)?;
+            self.read_segment(*segment, buffer);
+            expected = segment.number + 1;
+        }
+        if self.open.is_some() {
+            // The next segment may have begun, with all its frames in its unreadable first block.
+            self.add_hole(expected * self.segment_bytes, segments.has_unreadable_header);
+        }
+        Ok(())
+    }
+
+    /// Returns the newest of the alternatives that has an authentic frame.
+    fn find_authentic_alternative(
+        &self,
+        source: &impl Source,
+        buffer: &mut Buffer,
+    ) -> io::Result<Option<Segment>> {
+        for segment in self.alternatives.iter().rev() {
+            let mut trial = Scanner::new(self.index, self.segment_bytes, self.oldest_tearable);
+            trial.paddings = self.paddings.clone();
+            buffer.fill(source, segment.offset)?;
+            trial.read_segment(*segment, buffer);
+            if trial.has_authentic_frame {
+                return Ok(Some(*segment));
+            }
+        }
+        Ok(None)
+    }
+
     fn read_segment(&mut self, segment: Segment, buffer: &Buffer) {
+        let blocks = &buffer.blocks;
         let start = segment.number * self.segment_bytes;
         if !segment.has_header {
-            self.add_hole(start, buffer.is_unreadable(0..SEGMENT_HEADER_BYTES));
+            self.add_hole(start, blocks.is_unreadable(0..SEGMENT_HEADER_BYTES));
         }
         let mut at = SEGMENT_HEADER_BYTES;
         // Where the current chain of frames began, unless it is known to be authentic.
         let mut doubtful_from = None;
         loop {
-            let frame = buffer.bytes.get(at..).and_then(Frame::parse);
+            let position = start + at as u64;
+            let frame = blocks.bytes.get(at..).and_then(Frame::parse);
             let frame = frame.filter(|frame| frame.segment == segment.number);
             let end = at + frame.as_ref().map_or(0, |frame| frame.bytes().len());
             // The zeros that stand for an unreadable block may match the checksum.
-            let is_unreadable = buffer.is_unreadable(at..end.max(at + FRAME_HEADER_BYTES_MAX));
+            let is_unreadable = blocks.is_unreadable(at..end.max(at + FRAME_HEADER_BYTES_MAX));
             if let Some(frame) = &frame
                 && !is_unreadable
                 && frame.is_intact()
                 && let Some(content) = frame.content()
             {
-                let is_listed = || self.index.frames.contains(&(start + at as u64));
-                doubtful_from.take_if(|from| end - *from > VALUE_BYTES_MAX || is_listed());
+                let padding = Padding::of(frame, &content, position);
+                doubtful_from.take_if(|from| {
+                    end - *from > VALUE_BYTES_MAX
+                        || self.index.frames.contains(&position)
+                        || padding.is_some_and(|padding| self.paddings.prove(padding))
+                });
                 let is_cap = matches!(content, Content::Cap);
-                self.add_frame(frame, content, segment.offset + at as u64, doubtful_from.is_some());
+                let stretch = self.count_frame(&content, padding, doubtful_from.is_some());
+                stretch.pages.apply(frame.page, content, segment.offset + at as u64);
                 if is_cap && doubtful_from.is_none() {
                     return;
                 }
@@ -184,29 +244,35 @@ impl Scanner<'_> {
             if at + FRAME_HEADER_BYTES_MAX >= self.segment_bytes as usize {
                 return;
             }
-            self.add_hole(start + at as u64, is_unreadable);
-            if doubtful_from.is_none() && frame.is_some_and(|frame| frame.has_confirmed_length()) {
+            self.add_hole(position, is_unreadable);
+            if doubtful_from.is_none()
+                && let Some(frame) = frame.filter(Frame::has_confirmed_length)
+            {
+                self.paddings.add_torn(&frame);
+                // The segment's next use may have overwritten just this frame.
+                self.find_alternatives(segment, buffer, at..end);
                 at = end;
                 continue;
             }
-            let Some(next) = self.search(segment.number, buffer, at) else { return };
+            let Some(next) = self.search(segment, buffer, at) else { return };
             at = next;
             doubtful_from = Some(next);
         }
     }
 
     /// Returns the offset of the next intact frame of this segment, after the hole at `hole`.
-    fn search(&mut self, number: u64, buffer: &Buffer, hole: usize) -> Option<usize> {
+    fn search(&mut self, segment: Segment, buffer: &Buffer, hole: usize) -> Option<usize> {
         let mut from = hole;
         loop {
-            let (at, frame) = buffer.find_frame(from)?;
-            if frame.segment == number {
+            let (at, frame) = buffer.find_frame(from..usize::MAX)?;
+            if frame.segment == segment.number {
                 if at > hole {
                     return Some(at);
                 }
                 from = at + 1;
                 continue;
             }
+            self.add_alternative(segment, frame.segment);
             // This frame is left from an earlier use of the segment. sled has partly overwritten
             // the one before it, so the doubtful frames may be users' messages in an intact file.
             while self.stretches.pop_if(|stretch| stretch.is_doubtful).is_some() {}
@@ -214,35 +280,42 @@ impl Scanner<'_> {
         }
     }
 
-    fn add_frame(&mut self, frame: &Frame<'_>, content: Content, offset: u64, is_doubtful: bool) {
+    fn find_alternatives(&mut self, segment: Segment, buffer: &Buffer, mut offsets: Range<usize>) {
+        while let Some((at, frame)) = buffer.find_frame(offsets.clone()) {
+            self.add_alternative(segment, frame.segment);
+            offsets.start = at + frame.bytes().len();
+        }
+    }
+
+    /// Records that a frame in `segment` has this number, unless that makes the frame stale.
+    fn add_alternative(&mut self, segment: Segment, number: u64) {
+        // Without a header, the segment may have too high a number, from an imitation.
+        if number > segment.number || number >= self.oldest_tearable {
+            self.alternatives.insert(Segment { number, has_header: false, ..segment });
+        }
+    }
+
+    /// Counts the flushes that a frame shows, and returns the stretch to which the frame belongs.
+    fn count_frame(
+        &mut self,
+        content: &Content,
+        padding: Option<Padding>,
+        is_doubtful: bool,
+    ) -> &mut Stretch {
+        self.has_authentic_frame |= !is_doubtful;
         if self.open.as_ref().is_some_and(|stretch| stretch.is_doubtful != is_doubtful) {
             self.close();
         }
         let stretch =
             self.open.get_or_insert_with(|| Stretch { is_doubtful, ..Stretch::default() });
-        let tag = |value: &Range<usize>| padding_tag(&frame.bytes()[value.clone()]);
-        let padding = match &content {
-            Content::Set(_, value) => tag(value),
-            Content::Leaf(_, values) => values.last().and_then(|(_, value)| tag(value)),
-            Content::OtherPage
-            | Content::Remove(_)
-            | Content::Merge
-            | Content::Cap
-            | Content::Nothing => None,
-        };
-        match padding {
-            // With the same tag, sled has only moved the padding's page.
-            Some(tag) if tag == self.last_padding => (),
-            Some(tag) => {
-                self.last_padding = tag;
-                stretch.flushes += 1;
-                stretch.has_open_flush = false;
-            }
-            None => {
-                stretch.has_open_flush |= matches!(content, Content::Set(..) | Content::Remove(_));
-            }
+        if let Some(padding) = padding {
+            let flushes = self.paddings.add(padding, is_doubtful, self.index.end);
+            stretch.flushes += flushes;
+            stretch.has_open_flush &= flushes == 0;
+        } else {
+            stretch.has_open_flush |= matches!(content, Content::Set(..) | Content::Remove(_));
         }
-        stretch.pages.apply(frame.page, content, offset);
+        stretch
     }
 
     fn close(&mut self) {
@@ -258,80 +331,4 @@ impl Scanner<'_> {
         let stretch = self.open.take().unwrap_or_default();
         self.stretches.push(Stretch { hole: Some(hole), ..stretch });
     }
-}
-
-/// Returns the random bytes of a padding; `None` for any other value.
-fn padding_tag(value: &[u8]) -> Option<[u8; PADDING_TAG_BYTES]> {
-    let (tag, rest) = value.split_first_chunk()?;
-    (value.len() == BLOCK_BYTES && is_zero(rest)).then_some(*tag)
-}
-
-/// Whether these bytes, of at most one block, are all zeros.
-fn is_zero(bytes: &[u8]) -> bool {
-    *bytes == [0; BLOCK_BYTES][..bytes.len()]
-}
-
-/// One segment in memory, with zeros in place of unreadable blocks.
-#[derive(Default)]
-struct Buffer {
-    bytes: Vec<u8>,
-    /// The offsets of the unreadable blocks in `bytes`.
-    unreadable: Vec<usize>,
-    /// Whether any part of the file so far was unreadable.
-    has_failed: bool,
-}
-
-impl Buffer {
-    /// Reads the segment at `offset`, which the end of the file may cut short.
-    fn fill(&mut self, source: &impl Source, offset: u64) -> io::Result<()> {
-        let left = source.bytes()?.saturating_sub(offset);
-        self.bytes.resize(left.min(source.segment_bytes() as u64) as usize, 0);
-        self.unreadable.clear();
-        if try_read(source, &mut self.bytes, offset, 1)? {
-            return Ok(());
-        }
-        for (block, at) in self.bytes.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {
-            if !try_read(source, block, offset + at as u64, READ_ATTEMPTS)? {
-                block.fill(0);
-                self.unreadable.push(at);
-                self.has_failed = true;
-            }
-        }
-        Ok(())
-    }
-
-    fn is_unreadable(&self, bytes: Range<usize>) -> bool {
-        self.unreadable.iter().any(|block| *block < bytes.end && block + BLOCK_BYTES > bytes.start)
-    }
-
-    /// Finds the first intact frame of any segment, at or after the offset `from`.
-    fn find_frame(&self, from: usize) -> Option<(usize, Frame<'_>)> {
-        for (block, start) in
-            self.bytes.get(from..)?.chunks(BLOCK_BYTES).zip((from..).step_by(BLOCK_BYTES))
-        {
-            // Most of a new segment is zeros. The kind, which is the fifth byte, is never zero.
-            if is_zero(block) {
-                continue;
-            }
-            for at in start.saturating_sub(4).max(from)..start + block.len() {
-                if let Some(frame) = Frame::parse(&self.bytes[at..]).filter(Frame::is_intact) {
-                    return Some((at, frame));
-                }
-            }
-        }
-        None
-    }
-}
-
-/// Returns `false` if the disk fails each attempt to read these bytes.
-fn try_read(source: &impl Source, bytes: &mut [u8], at: u64, attempts: usize) -> io::Result<bool> {
-    for _ in 0..attempts {
-        match source.read(bytes, at) {
-            Ok(()) => return Ok(true),
-            Err(error) if Verdict::of(&error) == Verdict::Failed => (),
-            // A lack of memory or of permissions says nothing about the file's content.
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(false)
 }

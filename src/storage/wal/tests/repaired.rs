@@ -120,7 +120,7 @@ fn a_start_covers_the_promise_of_an_interrupted_commit() {
     case.commit(&[vec![Record::Promised(ballot(9, 1))], vec![Record::Decided(Slot(5))]]);
     std::fs::write(case.file("high-water"), before).expect("written");
     let _running = case.open().expect("opens");
-    let mark = HighWater::open(&case.file("high-water")).expect("opens").written();
+    let mark = HighWater::open(&case.file("high-water")).expect("opens").written().mark;
     assert_eq!(mark.promised, Some(ballot(9, 1)));
 }
 

@@ -20,23 +20,23 @@ fn message(body: Vec<u8>) -> Command {
 }
 
 /// A commit that decides all earlier slots, and votes for this message.
-fn vote(slot: u64, body: Vec<u8>) -> Vec<Record> {
+pub(super) fn vote(slot: u64, body: Vec<u8>) -> Vec<Record> {
     let first = Slot(slot);
     let run = Run { ballot: ballot(1, 2), after: first, first, commands: vec![message(body)] };
     vec![Record::Decided(first), Record::Accepted(run)]
 }
 
-fn text(slot: u64) -> String {
+pub(super) fn text(slot: u64) -> String {
     format!("message-{slot:05}")
 }
 
-fn votes(slots: std::ops::Range<u64>, bytes: usize) -> Vec<Vec<Record>> {
+pub(super) fn votes(slots: std::ops::Range<u64>, bytes: usize) -> Vec<Vec<Record>> {
     slots.map(|slot| vote(slot, (text(slot) + &" ".repeat(bytes)).into())).collect()
 }
 
 impl TestStore {
     /// Starts a node, commits, and returns the files as a kill would leave them.
-    fn killed_after(&self, mode: CommitMode, commits: &[Vec<Record>]) -> TestStore {
+    pub(super) fn killed_after(&self, mode: CommitMode, commits: &[Vec<Record>]) -> TestStore {
         let mut store = self.open().expect("opens");
         store.set_commit_mode(mode).expect("set");
         commits.iter().for_each(|records| store.commit(records).expect("committed"));
@@ -70,7 +70,7 @@ fn used_blocks(db: &[u8]) -> Vec<usize> {
 
 /// Checks that a recovered state has every promise and undecided vote, and nothing of its own.
 #[track_caller]
-fn assert_safe(found: &AcceptorState, whole: &AcceptorState, place: &str) {
+pub(super) fn assert_safe(found: &AcceptorState, whole: &AcceptorState, place: &str) {
     assert!(found.is_repair_of(whole), "{place}");
     assert_eq!(found.promised(), whole.promised(), "{place}");
     assert!(found.votes(whole.mark()).eq(whole.votes(whole.mark())), "{place}");
@@ -246,6 +246,49 @@ fn damage_after_the_high_water_mark_is_no_torn_end() {
     case.corrupt(17);
     let found = case.open().expect("repaired").load().expect("loads");
     assert_safe(&found, &state(&commits), "slot 17");
+}
+
+/// Fails if the tags are random, or begin again at a start: the block then costs the next 64 KiB.
+#[test]
+fn a_lost_header_costs_only_its_neighbors() {
+    let first_run = TestStore::fresh().killed_after(CommitMode::Sled, &votes(0..1, 100));
+    let restart = first_run.db().iter().rposition(|byte| *byte != 0).expect("written");
+    let original = first_run.killed_after(CommitMode::Sled, &votes(1..8, 100));
+    for block in (1..5).map(|blocks| (restart / BLOCK_BYTES + blocks) * BLOCK_BYTES) {
+        let case = original.copy();
+        case.zero(block, BLOCK_BYTES);
+        assert!(case.open().expect("repaired").recovery().lost <= 2, "the block at {block}");
+    }
+}
+
+/// Returns a store whose ten commits are both in its tail and in the last flush with any values.
+fn stopped_cleanly() -> TestStore {
+    let case = TestStore::fresh();
+    case.killed_after(CommitMode::Tail, &votes(0..10, 100));
+    case
+}
+
+/// Fails if a clean stop ends with the flush that holds the log.
+#[test]
+fn damage_after_a_clean_stop_is_reported() {
+    let case = stopped_cleanly();
+    case.corrupt(7);
+    let recovery = case.open().expect("repaired").recovery();
+    assert_eq!((recovery.is_salvaged, recovery.lost), (true, 0));
+}
+
+/// Fails if sled erases a torn end that has the last copy of a commit.
+#[test]
+fn a_torn_end_fills_a_gap_in_the_tail() {
+    let case = stopped_cleanly();
+    // Without the last padding, the stop is that of an earlier release, or was interrupted.
+    let last_padding = case.db().iter().rposition(|byte| *byte != 0).expect("written") - 40;
+    case.zero(last_padding, 100);
+    case.corrupt(7);
+    let tail = fs::read(case.file("tail")).expect("read");
+    let at = memchr::memmem::find(&tail, text(3).as_bytes()).expect("written");
+    flip(&case.file("tail"), at as u64, 0);
+    assert_eq!(case.open().expect("repaired").load().expect("loads"), state(&votes(0..10, 100)));
 }
 
 /// A crash tears a long commit, and its numbers are used again. Damage then hides that. Fails if
