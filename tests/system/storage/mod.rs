@@ -1,6 +1,8 @@
 //! Tests of durability: power cuts, full, slow and failing disks, and the order of syncs and sends.
 
 mod almost_full;
+mod bad_sectors;
+mod damage_table;
 mod growth;
 mod long_values;
 mod node_disk;
@@ -16,6 +18,8 @@ use libtest_mimic::Trial;
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         almost_full::tests(),
+        bad_sectors::tests(),
+        damage_table::tests(),
         growth::tests(),
         long_values::tests(),
         node_disk::tests(),

@@ -127,7 +127,7 @@ fn killed() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a repair without free space changes the file, or reports the store as corrupted.
+/// Fails if a repair without free space changes the file, condemns the store, or names no amount.
 fn full_disk() -> Result<(), Failed> {
     let disk = SmallDisk::mount(96)?;
     let path = disk.path().join("store");
@@ -136,6 +136,7 @@ fn full_disk() -> Result<(), Failed> {
     let filler = disk.fill()?;
     let refused = said(&role("store-opener", &path)?.output()?);
     assert!(refused.starts_with("full: "), "{refused}");
+    assert!(refused.contains("needs 33 MiB of free space, but only 0 MiB are free"), "{refused}");
     assert!(fs::read(path.join("log/db"))? == before, "the file has changed");
     fs::remove_file(filler)?;
     assert_recovers(&path)

@@ -29,6 +29,15 @@ int fsync(int fd) { return faulty_sync(SYS_fsync, fd); }
 
 int fdatasync(int fd) { return faulty_sync(SYS_fdatasync, fd); }
 
+// Needs no such file: a block that begins with the mark is a bad sector until it is overwritten.
+ssize_t pread64(int fd, void *to, size_t bytes, off_t at) {
+    static const char mark[] = "<bad sector>";
+    ssize_t count = syscall(SYS_pread64, fd, to, bytes, at), length = sizeof mark - 1;
+    for (ssize_t block = -at & 4095; block + length <= count; block += 4096)
+        if (memcmp((char *)to + block, mark, length) == 0) return errno = EIO, -1;
+    return count;
+}
+
 int connect(int fd, const struct sockaddr *to, socklen_t length) {
     char fault[32];
     snprintf(fault, sizeof fault, "connect-%d", ntohs(((struct sockaddr_in *)to)->sin_port));

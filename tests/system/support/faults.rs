@@ -5,6 +5,9 @@ use tempfile::TempDir;
 
 use super::{Run, command};
 
+/// With `faults.c` or `bad_disk.c`, a block that begins with these bytes cannot be read.
+pub(crate) const BAD_SECTOR: &[u8] = b"<bad sector>";
+
 /// Compiles `faults.c` into this folder. Returns the command prefix that preloads it into a node.
 pub(crate) fn preloading(faults: &TempDir) -> Result<impl Fn(u16) -> Vec<String> + use<>, Failed> {
     let (folder, library) = (faults.path().to_owned(), faults.path().join("faults.so"));

@@ -48,6 +48,8 @@ pub(crate) enum Need {
     Root,
     /// Loop devices, to make a file system in a file.
     Loop,
+    /// FUSE, with the headers of its library.
+    Fuse,
     /// A container with its own process ids and its own `/proc`. If none can be created, the tests
     /// already run in a container.
     Container,
@@ -81,6 +83,9 @@ impl Need {
             Need::Tool(path) => Path::new(path).exists(),
             Need::Root => rustix::process::geteuid().is_root(),
             Need::Loop => Path::new("/dev/loop-control").exists(),
+            Need::Fuse => {
+                ["/dev/fuse", "/usr/include/fuse3/fuse.h"].iter().all(|it| Path::new(it).exists())
+            }
             Need::Container => succeeds(&mut container("true")),
             Need::ControlGroups => ControlGroups::create(&[]).is_ok(),
             Need::Network => {
@@ -108,6 +113,7 @@ impl Need {
             Need::Tool(_) => ("packages from npm", "run `make tools`"),
             Need::Root => ("root", "run the tests as root"),
             Need::Loop => ("loop devices", HOST),
+            Need::Fuse => ("/dev/fuse and libfuse3-dev", INSTALL),
             Need::Container => ("process namespaces", HOST),
             Need::ControlGroups => ("writable control groups", HOST),
             Need::Network => ("network namespaces", HOST),
