@@ -13,7 +13,7 @@ use super::chat::{self, Chat, Message};
 use super::hosted::BoxedMachine;
 use super::lock::{self, Locks};
 use super::poll::{self, Polls};
-use crate::cluster::{ALL, Cluster, Service, split_identity};
+use crate::cluster::{ALL, ALL_SUFFIX, Cluster, Service, split_identity};
 #[cfg(doc)]
 use crate::rsm::StateMachine;
 use crate::wire::client::Entry;
@@ -36,6 +36,8 @@ pub(crate) struct ServiceSpec {
     pub(crate) message_of_command: fn(&[u8]) -> Option<Message>,
     /// Whether each archive entry equals the command that was decided in its slot.
     pub(crate) archives_commands: bool,
+    /// Whether the archive records the service's ordinary commands or their results.
+    pub(crate) has_history: bool,
     /// Whether slots serve as fencing tokens, which a restored cluster must not use again.
     pub(crate) has_fencing_tokens: bool,
     /// Whether the supervisor of polls runs beside each replica.
@@ -56,6 +58,7 @@ static SERVICES: [ServiceSpec; 4] = [
         message_of_entry: Message::decode,
         message_of_command: Message::decode,
         archives_commands: true,
+        has_history: true,
         has_fencing_tokens: false,
         has_supervisor: false,
         is_from_supervisor: |_| false,
@@ -69,6 +72,7 @@ static SERVICES: [ServiceSpec; 4] = [
         message_of_entry: |_| None,
         message_of_command: |_| None,
         archives_commands: false,
+        has_history: false,
         has_fencing_tokens: true,
         has_supervisor: false,
         is_from_supervisor: |_| false,
@@ -82,6 +86,7 @@ static SERVICES: [ServiceSpec; 4] = [
         message_of_entry: |_| None,
         message_of_command: |_| None,
         archives_commands: false,
+        has_history: true,
         has_fencing_tokens: false,
         has_supervisor: true,
         is_from_supervisor: poll::is_from_supervisor,
@@ -95,6 +100,7 @@ static SERVICES: [ServiceSpec; 4] = [
         message_of_entry: |entry| Message::decode(service_tag::split_line(entry)?.2),
         message_of_command: all::message_of_command,
         archives_commands: false,
+        has_history: true,
         has_fencing_tokens: true,
         has_supervisor: true,
         is_from_supervisor: all::is_from_supervisor,
@@ -155,6 +161,12 @@ pub(crate) fn describe(service: &str) -> String {
 }
 
 impl ServiceSpec {
+    /// Returns the identity of a cluster that has this name and runs this service.
+    pub(crate) fn identity(&self, name: &str) -> String {
+        let suffix = if self.name == ALL { ALL_SUFFIX.to_owned() } else { self.service.suffix() };
+        format!("{name}{suffix}")
+    }
+
     /// Applies this service and its default election timeout to a cluster that was given by flags.
     pub(crate) fn configure(&self, cluster: Cluster) -> Cluster {
         let (service, election) = (self.service, self.service.election());

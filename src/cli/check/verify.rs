@@ -28,8 +28,8 @@ use crate::wire::reason::Reason;
 /// With `service = "all"`, the output of `chat` omits hidden messages and the entries for locks and
 /// polls, so check it with `audit --acks` instead.
 ///
-/// For a custom service, `verify` instead compares the replicas' state hashes at the latest slot
-/// that they have in common.
+/// For the lock service and for a custom service, `verify` instead compares the replicas' state
+/// hashes at the latest slot that they have in common.
 ///
 /// Exit status: 0 if the logs are identical or prefixes of the longest log; 1 if they differ; 69 if
 /// no majority responded or a member stopped responding partway; 77 if the client lacks permission.

@@ -9,7 +9,8 @@
 //! The verdict compares the content of the lines. Output of `chat`, or a file that an editor has
 //! saved, may have the same content in other bytes, and then has another hash.
 //!
-//! An application's service has no lines. `states` compares the hashes of its replicas instead.
+//! An application's service has no lines, and the lock service has them only for broken locks.
+//! `states` compares the hashes of their replicas instead.
 
 mod compare;
 mod source;
@@ -37,7 +38,7 @@ pub(crate) use states::{ReplicaState, StateVerdict};
 pub(crate) enum Found {
     /// The comparison of executed logs.
     Logs(Comparison),
-    /// The comparison of the replicas of an application's service.
+    /// The comparison of the replicas of a service without a history.
     States(Vec<ReplicaState>, StateVerdict),
 }
 
@@ -95,7 +96,7 @@ pub(crate) fn verify(
     }
     let cluster = cluster.map(|cluster| runtime.wait_for(Present::ask(cluster, timeout)).cluster);
     if let Some(cluster) = &cluster {
-        if runtime.wait_for(states::is_needed(cluster, timeout)) {
+        if runtime.wait_for(states::is_needed(cluster, timeout, !files.is_empty())) {
             if !files.is_empty() {
                 return Err(Error::FilesBesideStates);
             }

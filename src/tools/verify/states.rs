@@ -1,4 +1,4 @@
-//! Compares the replicas of an application's service, whose archive this program cannot read.
+//! Compares the replicas of a service that has no history, or one that this program cannot read.
 //!
 //! Each replica reports the hashes of its recent checkpoints and of its current state. Hashes of
 //! the same slot must be equal. A hash also covers all earlier commands, replies and archive
@@ -38,12 +38,16 @@ pub(crate) enum StateVerdict {
     Unknown,
 }
 
-/// Whether a replica of this cluster runs a service that the program lacks. A witness does not
-/// count, because the program can be the witness of any service.
-pub(super) async fn is_needed(cluster: &Cluster, timeout: Duration) -> bool {
-    let is_foreign =
-        async |probe: Probe| Ok(probe.service().is_some_and(|name| table::named(name).is_none()));
-    admin::ask_all(cluster, &replicas(cluster), timeout, is_foreign).await.contains(&Ok(true))
+/// Whether a replica of this cluster runs a service without a history to compare. A witness does
+/// not count, because the program can be the witness of any service.
+pub(super) async fn is_needed(cluster: &Cluster, timeout: Duration, has_files: bool) -> bool {
+    let lacks_history = |name: &str| match table::named(name) {
+        // Log files can be compared only with lines, however few there are.
+        Some(service) => !service.has_history && !has_files,
+        None => true,
+    };
+    let ask = async |probe: Probe| Ok(probe.service().is_some_and(lacks_history));
+    admin::ask_all(cluster, &replicas(cluster), timeout, ask).await.contains(&Ok(true))
 }
 
 /// Asks the replicas for their hashes until they share a slot, or `timeout` has passed. Also

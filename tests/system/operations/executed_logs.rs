@@ -32,6 +32,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("operations::executed_logs::files_are_compared", files),
         test("operations::executed_logs::late_and_returning_nodes_report_the_same_view", views),
+        test("operations::executed_logs::lock_replicas_are_compared_by_their_states", locks),
         test("operations::executed_logs::killed_nodes_continue_their_files", killed),
         test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),
         test("operations::executed_logs::only_the_owner_can_read_a_new_file", private),
@@ -359,4 +360,15 @@ async fn no_upgrade() -> Result<(), Failed> {
         assert!(!log.contains("can no longer run"), "{log}");
     }
     Ok(())
+}
+
+/// Fails if `verify` compares the empty histories of a lock cluster.
+async fn locks() -> Result<(), Failed> {
+    let cluster = TestCluster::running_as(3, &[], only(Service::Lock)).await?;
+    cluster.command("lock job").args(["--", "true"]).run()?.success()?;
+    cluster
+        .command("verify --timeout=30s")
+        .run()?
+        .prints(0, "identical: the states of 3 of 3")
+        .map(drop)
 }
