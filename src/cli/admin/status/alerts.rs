@@ -15,6 +15,8 @@ use crate::wire::retention::RetentionHold;
 /// The time for which a leader may not hear of a member, in milliseconds.
 const SILENCE_MS_MAX: u64 = 30_000;
 
+const NODE_DOWN: &str = "NodeDown";
+
 /// Returns all alerts, each with the member that has or reports it.
 pub(super) fn all(cluster: &Cluster, reports: &[MemberReport]) -> Vec<(NodeId, Alert)> {
     let mut alerts = Vec::new();
@@ -22,6 +24,7 @@ pub(super) fn all(cluster: &Cluster, reports: &[MemberReport]) -> Vec<(NodeId, A
         let own = of_member(report, reports).into_iter().chain(report.alerts.clone());
         alerts.extend(own.map(|alert| (report.member.id, alert)));
     }
+    omit_links_to_down_members(&mut alerts);
     // The member that has applied the most speaks for the cluster.
     let rank = |report: &&MemberReport| {
         let clocks = report.clocks.as_ref().map(|clocks| clocks.offsets_ms.len());
@@ -44,6 +47,13 @@ pub(super) fn all(cluster: &Cluster, reports: &[MemberReport]) -> Vec<(NodeId, A
     alerts
 }
 
+/// A missing link to a member that is down says nothing about firewalls.
+fn omit_links_to_down_members(alerts: &mut Vec<(NodeId, Alert)>) {
+    let down = alerts.iter().filter(|(_, alert)| alert.name == NODE_DOWN).map(|(node, _)| *node);
+    let down = Vec::from_iter(down);
+    alerts.retain(|(node, alert)| down.iter().all(|peer| *alert != Alert::link_down(*node, *peer)));
+}
+
 fn statuses(reports: &[MemberReport]) -> impl Iterator<Item = &NodeStatus> {
     reports.iter().filter_map(|report| report.status.as_ref().ok())
 }
@@ -57,12 +67,12 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
             let state = format!("node {node} is down or unreachable");
             let remedy =
                 "check the node's log and the network, and start the node if it has exited";
-            return vec![Alert::new("NodeDown", format!("{state}: {remedy}"))];
+            return vec![Alert::new(NODE_DOWN, format!("{state}: {remedy}"))];
         }
         Err(error) => {
             // While other names resolve, a missing one is most likely that of a stopped container.
             let is_gone = error.is_unresolved() && statuses(reports).next().is_some();
-            let name = if is_gone { "NodeDown" } else { "NoStatus" };
+            let name = if is_gone { NODE_DOWN } else { "NoStatus" };
             return vec![Alert::new(
                 name,
                 format!("the status of node {node} is unknown: {error}"),
@@ -139,4 +149,19 @@ pub(super) fn leaderless(cluster: &Cluster, reports: &[MemberReport]) -> Option<
 fn hold(hold: RetentionHold) -> Alert {
     let is_suspended = hold == RetentionHold::Suspended;
     Alert::new(if is_suspended { "RetentionSuspended" } else { "RetentionWaits" }, hold.warning())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a member that is down is also blamed on a firewall, or hides a different link.
+    #[test]
+    fn only_links_between_running_members_are_reported() {
+        let link = |peer| (NodeId(0), Alert::link_down(NodeId(0), NodeId(peer)));
+        let down = (NodeId(2), Alert::new(NODE_DOWN, String::new()));
+        let mut alerts = vec![link(1), link(2), down.clone()];
+        omit_links_to_down_members(&mut alerts);
+        assert_eq!(alerts, [link(1), down]);
+    }
 }
