@@ -143,6 +143,29 @@ tests:
           - {labels: '{alertname="IndelibleHistoryDamaged", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleHistoryLost", instance="c"}', value: 1}
 
+  # Node a repairs its log at its first start. Node b has done so long ago, and does so again when
+  # it restarts after 70 minutes. Node c restarts without a repair.
+  - interval: 1m
+    input_series:
+      - {series: 'indelible_repairs_total{instance="a"}', values: "1x140"}
+      - {series: 'process_start_time_seconds{instance="a"}', values: "0x140"}
+      - {series: 'indelible_repairs_total{instance="b"}', values: "1x140"}
+      - {series: 'process_start_time_seconds{instance="b"}', values: "-9000x69 4200x70"}
+      - {series: 'indelible_repairs_total{instance="c"}', values: "1x69 0x70"}
+      - {series: 'process_start_time_seconds{instance="c"}', values: "-9000x69 4200x70"}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="IndelibleFilesRepaired"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{instance="a"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertname="IndelibleFilesRepaired"})
+        eval_time: 75m
+        exp_samples:
+          - {labels: '{instance="b"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertname="IndelibleFilesRepaired"})
+        eval_time: 135m
+        exp_samples: []
+
   # A certificate ends after five minutes. After ten, its node is gone from the targets.
   - interval: 1m
     input_series:

@@ -200,9 +200,13 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node < 3600
         annotations:
           summary: "{{ $labels.instance }} has replaced a lost store. Find out why it was lost."
+      # After a repair at the start, the counter's first sample is already above 0, which
+      # `increase` does not see.
       - alert: IndelibleFilesRepaired
         expr: >
-          increase(indelible_repairs_total[1h])
+          (increase(indelible_repairs_total[1h]) > 0
+          or (indelible_repairs_total
+          and on (job, instance) (time() - process_start_time_seconds < 3600)))
           * on (job, instance) group_left (cluster, service) indelible:node > 0
         annotations:
           summary: "{{ $labels.instance }} has repaired corrupted files. Check its disk."
