@@ -97,6 +97,19 @@ pub(crate) trait Repair: Debug + Send + Sync {
 #[derive(Clone, Debug)]
 pub struct Repairer(pub(crate) Arc<dyn Repair>);
 
+impl Repairer {
+    /// Iterates over the intact entries in the files from a slot on, also past the archive's end.
+    pub(crate) fn copies_from(self, mut next: Slot) -> impl Iterator<Item = (Slot, Bytes)> {
+        const PAGE_BYTES: usize = 4 << 20;
+        let page = move || {
+            let page = self.0.find_copies(next..Slot(u64::MAX), PAGE_BYTES).entries;
+            next = page.last()?.0.next();
+            Some(page)
+        };
+        std::iter::from_fn(page).flatten()
+    }
+}
+
 impl Salvage {
     /// Returns the entries before the first hole.
     pub(crate) fn up_to_hole(mut self) -> Vec<(Slot, Bytes)> {

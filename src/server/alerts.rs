@@ -16,6 +16,7 @@ use super::output::repair_log;
 use super::output::status_log::TRANSFER_FAILS;
 use crate::net::tls::Tls;
 use crate::paxos::{NodeId, Slot};
+use crate::storage::disk::repairs;
 use crate::storage::wal::{SET_ASIDE, Store};
 use crate::wire::client::Alert;
 
@@ -52,7 +53,7 @@ pub(super) struct Sample {
     leader: Option<NodeId>,
     /// The peers to which this node has no connection.
     unlinked: Vec<NodeId>,
-    /// The number of repairs of files since the start.
+    /// The number of files that the node has repaired with its peers' help, or by a snapshot.
     repairs: u64,
     /// The lost slots that this node awaits from its peers.
     awaited: Vec<(Slot, Slot)>,
@@ -119,7 +120,8 @@ impl AlertWatch {
         self.deciding_at = since(self.deciding_at, sample.deciding_at);
         let since = |peer| (peer, self.unlinked.get(&peer).copied().unwrap_or(now));
         self.unlinked = sample.unlinked.into_iter().map(since).collect();
-        if std::mem::replace(&mut self.repairs, sample.repairs) < sample.repairs {
+        let repairs = sample.repairs + self.folder.as_deref().map_or(0, repairs::count);
+        if std::mem::replace(&mut self.repairs, repairs) < repairs {
             self.repaired_at = Some(now);
         }
         self.missing_slots.observe(sample.awaited, now);
@@ -140,6 +142,8 @@ impl AlertWatch {
     /// Returns the alerts of the member `node` that depend on its past.
     pub(super) fn alerts(&self, NodeId(node): NodeId, now: Instant) -> Vec<Alert> {
         let mut alerts = Vec::from_iter(self.missing_slots.alert(NodeId(node)));
+        let unlinked = self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX);
+        alerts.extend(unlinked.map(|(peer, _)| Alert::link_down(NodeId(node), *peer)));
         let mut add = |name, message| alerts.push(Alert::new(name, message));
         if self.slow_periods >= 2 {
             let remedy = "check the disk and any other processes that use it";
@@ -158,10 +162,6 @@ impl AlertWatch {
                 "WritesStuck",
                 format!("node {node} is the leader but is not committing any requests: {remedy}"),
             );
-        }
-        for (peer, _) in self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX) {
-            let remedy = "if both nodes are running, check firewalls, addresses and certificates";
-            add("LinkDown", format!("node {node} cannot connect to node {}: {remedy}", peer.0));
         }
         let change = self.leader_changes.get(LEADER_CHANGES_MAX);
         if change.is_some_and(|at| now < *at + LEADER_CHANGES_PERIOD) {
@@ -187,6 +187,11 @@ impl AlertWatch {
                     "node {node} recently lost its data and started with a new store: {remedy}"
                 ),
             );
+        }
+        if self.folder.as_deref().is_some_and(Store::lacks_identity) {
+            let state = format!("node {node} has lost the file STORE/identity and cannot restart");
+            let remedy = "create a backup, and then replace the node's store";
+            add("StoreDamaged", format!("{state}: {remedy}"));
         }
         if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
             let state = format!("node {node} still has an old store in STORE/{SET_ASIDE}");
@@ -302,7 +307,7 @@ mod tests {
             awaited: vec![(Slot(second.min(5)), Slot(9))],
             repairs: 0,
         };
-        let all = "SlotsMissing SlowDisk SnapshotStuck WritesStuck LinkDown LeaderUnstable";
+        let all = "SlotsMissing LinkDown SlowDisk SnapshotStuck WritesStuck LeaderUnstable";
         assert_eq!(names(stuck, |second| if second % 50 == 0 { 150 } else { 1 }), ["", all]);
         let busy = |second: u64| Sample {
             writing_after: Some(Slot(second / 100)),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::{logging, paths, unanswered, volume};
+use crate::cli::common::{logging, paths, unanswered, unidentified, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::cluster::RENUMBER;
 use crate::paxos::Slot;
@@ -28,8 +28,8 @@ use crate::tools::signals;
 /// stores. That backup contains the commands that they know to be decided, and the accepted
 /// commands that a new leader would adopt. With less than a majority of the stores, acknowledged
 /// writes may be missing. A store whose log is too corrupted to start from contributes what is
-/// intact, but does not count toward the majority. The backup omits commands that are corrupted in
-/// all stores. If part of the history is missing from all stores, the backup can contain only the
+/// intact, but does not count toward the majority. The backup omits commands that are missing from
+/// all logs. If part of the history is missing from all stores, the backup can contain only the
 /// history after that part. If anything may be missing, the command fails unless you pass
 /// --accept-loss. See docs/lost-majority.md.
 ///
@@ -184,18 +184,26 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
     let folders = paths::expand_stores(&args.from_store);
     let mut stores = Stores::read(&folders)?;
     let flags = args.cluster.offline();
+    if stores.contents().iter().all(|store| store.identity().is_none()) {
+        // A custom service needs its own binary, whatever the cluster is.
+        stores.spec()?;
+        let cluster = unidentified::assume_cluster(flags, stores.contents())?;
+        stores.assume(cluster);
+    }
     let (name, service) = (harmless(stores.name().as_bytes()), stores.spec()?);
     if flags.is_given() {
         let cluster = flags.given(stores.service())?;
         stores = stores.of_cluster(&cluster)?;
     }
-    for (folder, store) in folders.iter().zip(stores.incarnations()) {
-        args.cluster.check_store(folder, store)?;
+    for store in stores.contents() {
+        if let Some(incarnation) = store.incarnation() {
+            args.cluster.check_store(store.path(), incarnation)?;
+        }
     }
+    let first_slot = stores.contents().iter().map(Contents::first_slot).max().unwrap_or_default();
     check_service(&stores, service, flags.service())?;
     let stores = stores.erasing(args.erase_hidden).accepting_loss(args.accept_loss);
     let recovered = stores.back_up(service.machine, target)?;
-    let first_slot = folders.iter().map(|it| Contents::first_slot(it)).max().unwrap_or_default();
     report(
         target,
         &format!(

@@ -20,7 +20,7 @@ use crate::paxos::{NodeId, Record};
 use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::storage::wal::{self, Contents, ReadableLog};
+use crate::storage::wal::{self, Contents, Identity};
 use crate::tools::audit::{self, Acknowledged, Book, Failed, Proof, Refuted, StoreLog};
 use crate::wire::cluster_id::ClusterId;
 use report::Row;
@@ -41,8 +41,9 @@ use report::Row;
 /// are from "Paxos Made Moderately Complex". If an invariant is violated, `audit` prints the
 /// offending records and exits with status 65.
 ///
-/// If a write-ahead log is corrupted, `audit` checks what is intact and reports the corruption. If
-/// a member cannot start from its store, the audit is inconclusive and exits with status 74.
+/// If a write-ahead log is corrupted, `audit` checks what is intact and reports the corruption.
+/// It exits with status 74 until the member has repaired its log. If the member cannot do that, the
+/// audit is inconclusive.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -79,7 +80,8 @@ pub(crate) struct AuditArgs {
 struct Opened {
     name: String,
     path: PathBuf,
-    storage: Storage<ReadableLog, ReadOnlyArchive>,
+    identity: Identity,
+    storage: Storage<Contents, ReadOnlyArchive>,
 }
 
 pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
@@ -102,15 +104,15 @@ pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
     };
     writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
     match outcome {
-        Ok(_) if let Some(refusal) = opened.iter().find_map(|it| it.storage.wal.refusal()) => {
-            Err(refusal.into())
-        }
-        Ok(proof) => match report::inconclusive(&rows, &proof) {
-            Some(why) => {
+        Ok(proof) => {
+            let mut stores = Vec::from_iter(opened.iter().map(|it| &it.storage.wal));
+            // A store whose node cannot start is the more urgent news.
+            stores.sort_by_key(|store| store.condition().refusal().is_none());
+            stores.into_iter().try_for_each(paths::check_condition)?;
+            report::inconclusive(&rows, &proof).map_or(Ok(()), |why| {
                 Err(Failure::new(Status::Missing, format!("audit is inconclusive: {why}")))
-            }
-            None => Ok(()),
-        },
+            })
+        }
         Err(Refuted { invariant, why, .. }) => {
             let line = format!("audit failed: {why} (violates invariant `{}`)", invariant.name());
             Err(Failure::new(Status::Refuted, line))
@@ -144,15 +146,14 @@ fn audit(
 ) -> Result<Proof, Ended> {
     let named = named(args, opened)?;
     let mut logs = Vec::new();
-    for Opened { name, path, storage } in opened {
-        let identity = &storage.wal.identity;
+    for Opened { name, identity, storage, .. } in opened {
         let store = (identity.node, identity.incarnation);
-        let log = match storage.wal.refusal() {
-            None => StoreLog::read(name, store, &storage.wal.records)?,
-            Some(_) => StoreLog::read_incomplete(name, store, &storage.wal.records)?,
+        let log = match storage.wal.may_lack_votes() {
+            false => StoreLog::read(name, store, storage.wal.records())?,
+            true => StoreLog::read_incomplete(name, store, storage.wal.records())?,
         };
-        let log = log.with_first_slot(Contents::first_slot(path));
-        rows.push(Row::of(&log, storage.wal.damage.as_ref()));
+        let log = log.with_first_slot(storage.wal.first_slot());
+        rows.push(Row::of(&log, &storage.wal));
         logs.push(log);
     }
     let logged_members = logs.iter().map(StoreLog::members).max().unwrap_or_default();
@@ -193,15 +194,13 @@ fn audit(
 /// Returns the service that the stores run. One store that records the service is enough, because
 /// witnesses and stores of earlier releases record none.
 fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
-    let recording = opened.iter().find(|it| it.storage.wal.service.is_some());
-    let Opened { name, storage, .. } = recording.unwrap_or(&opened[0]);
-    table::of_store(&storage.wal.identity.cluster, storage.wal.service.as_deref()).map_err(
-        |unknown| {
-            let advice = "Pass --no-replay to check the logs and snapshots without running the \
+    let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
+    let Opened { name, identity, storage, .. } = recording.unwrap_or(&opened[0]);
+    table::of_store(&identity.cluster, storage.wal.service()).map_err(|unknown| {
+        let advice = "Pass --no-replay to check the logs and snapshots without running the \
             service's state machine";
-            Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
-        },
-    )
+        Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
+    })
 }
 
 /// Converts a replay error. A missing snapshot is normal for a witness, so without a cluster file
@@ -241,9 +240,8 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
     let (cluster, id) = given_cluster(args)?.unzip();
     let config = |line: String| Err(Failure::new(Status::Config, line));
     let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
-    for Opened { name, path, storage } in opened {
-        let identity = &storage.wal.identity;
-        let first = &opened[0].storage.wal.identity;
+    for Opened { name, path, identity, storage } in opened {
+        let first = &opened[0].identity;
         let named = cluster.as_ref().map(Cluster::identity);
         let expected = named.as_ref().unwrap_or(&first.cluster);
         if identity.cluster != *expected {
@@ -254,7 +252,7 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
         let node = identity.node;
         // The cluster file may be outdated if the log records a membership change.
         let is_change = |(_, record): &(u64, Record)| matches!(record, Record::Members { .. });
-        let has_changed = storage.wal.records.iter().any(is_change);
+        let has_changed = storage.wal.records().iter().any(is_change);
         let is_missing = cluster.as_ref().is_some_and(|cluster| cluster.member(node).is_none());
         if is_missing && !has_changed {
             return config(format!(
@@ -275,6 +273,12 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
 impl Opened {
     fn open(path: &Path) -> Result<Opened, Failure> {
         let name = path.display().to_string();
-        Ok(Opened { name, path: path.to_owned(), storage: paths::read_store(path)? })
+        let storage = paths::read_store(path)?;
+        // The invariants are about the votes of known nodes.
+        let Some(identity) = storage.wal.identity().cloned() else {
+            let refusal = storage.wal.condition().refusal();
+            return Err(refusal.expect("no node starts without an identity").into());
+        };
+        Ok(Opened { name, path: path.to_owned(), identity, storage })
     }
 }

@@ -3,22 +3,22 @@
 mod records;
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::json;
 
 use crate::apps::replay::texts;
+use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::paths;
 use crate::cli::common::shell::quote_os;
+use crate::cli::common::{paths, unidentified};
 use crate::node::trace::annotation;
-use crate::node::{self, Pace};
-use crate::paxos::{AcceptorState, Command, Slot};
-use crate::rsm::Executor;
-use crate::services::hosted::BoxedMachine;
+use crate::paxos::{Command, Slot};
+use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
-use crate::storage::wal::{self, Damage, Identity, ReadableLog};
+use crate::storage::wal::{Contents, StoreCondition};
 use crate::text::{self, invocation::PROGRAM};
+use crate::tools::stopped_store::{Replay, State, StoppedStore};
 
 /// Read the store of a stopped member.
 ///
@@ -26,7 +26,9 @@ use crate::text::{self, invocation::PROGRAM};
 /// slots. The store is not modified.
 ///
 /// If the write-ahead log is corrupted, `inspect` prints what is intact and reports the corruption.
-/// It exits with status 74 if the member cannot start from this store.
+/// It exits with status 74 until the member has repaired its log.
+///
+/// The cluster flags are used only if the store has lost its `identity` file.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Records:
@@ -63,140 +65,68 @@ pub(crate) struct InspectArgs {
     /// with --entries or --held
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
+    #[command(flatten)]
+    cluster: ClusterArgs,
 }
-
-/// Number of bytes to read from the archive at a time.
-const PAGE_BYTES: usize = 1 << 20;
 
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     if args.records {
-        return records::run(&args.store, args.json);
+        return records::run(args);
     }
     let storage = paths::read_store(&args.store)?;
-    let service = service_of(&args.store, &storage.wal.identity, storage.wal.service.as_deref())?;
+    let (cluster, service) = cluster_of(&storage.wal, &args.cluster)?;
+    let mut store = StoppedStore::new(storage, service)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let (machine, state) = (service.machine, storage.wal.state());
-    // Replay the log up to its mark, below which every slot is decided.
-    let beside = storage.stored::<wal::Error>(Pace::NEVER)?;
-    let is_dropped = node::has_dropped_state(&state, &storage.shelf, &beside.snapshots)
-        .map_err(node::Error::<wal::Error>::Shelf)?;
-    let (mut executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
-        Ok(executor) => (executor, true),
-        // A witness has no snapshot. Any other node reports a missing snapshot when it starts.
-        Err(node::Error::NoSnapshot(_)) => (Executor::new(machine()), false),
-        Err(error) => return Err(error.into()),
-    };
-    let store = &storage.wal;
     let printed = if args.held {
-        print_held(&mut out, service, &executor, &state, state.end())
-    } else if args.entries && has_state && store.damage.is_some() {
-        // The replay has stopped at the first lost slot, so later messages are only in the log.
-        print_held(&mut out, service, &executor, &state, state.mark())
+        print_messages(&mut out, store.replay.held_messages())
     } else if args.entries {
-        print_entries(&mut out, service, &executor, executor.applied())
+        print_messages(&mut out, store.applied_messages())
     } else if args.json {
-        print_json(&mut out, service, store, &state, &executor)
+        print_json(&mut out, &cluster, &store.storage.wal, &store.replay)
     } else {
-        print_text(&mut out, service, store, &state, (&executor, has_state), is_dropped)
+        print_text(&mut out, &cluster, &store.storage.wal, &store.replay)
     };
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
-    // An unreadable archive page looks empty and cuts the output short, so report the error now.
-    executor.archive_mut().check().map_err(node::Error::<wal::Error>::Shelf)?;
-    store.refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
+    store.check_reads()?;
+    paths::check_condition(&store.storage.wal)
 }
 
-/// Returns the service of a store. `recorded` is the service name in the store, if it has one.
-fn service_of(
-    store: &Path,
-    identity: &Identity,
-    recorded: Option<&str>,
-) -> Result<&'static ServiceSpec, Failure> {
-    table::of_store(&identity.cluster, recorded).map_err(|unknown| {
-        let store = quote_os(store);
+/// Returns the identity of a store's cluster, and its service.
+fn cluster_of(
+    store: &Contents,
+    flags: &ClusterArgs,
+) -> Result<(String, &'static ServiceSpec), Failure> {
+    let cluster = match store.identity() {
+        Some(identity) => identity.cluster.clone(),
+        None => unidentified::assume_cluster(flags, std::slice::from_ref(store))?,
+    };
+    let service = table::of_store(&cluster, store.service()).map_err(|unknown| {
+        let store = quote_os(store.path());
         let advice = format!(
             "Run `{PROGRAM} audit --no-replay {store}` to see the promised ballot and the log \
              slots in this store"
         );
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
-    })
+    })?;
+    Ok((cluster, service))
 }
 
-/// Returns the first slot to read from the log instead of the archive. That is the log's first
-/// slot, or the end of the state if that includes slots which the log lacks.
-fn begin(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
-    if executor.applied() > state.known() { executor.applied() } else { state.trimmed() }
-}
-
-/// Returns the end of the decided slots: the later of the log's mark and the snapshot's end.
-fn decided(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Slot {
-    executor.applied().max(state.mark())
-}
-
-fn holes(executor: &Executor<BoxedMachine>, state: &AcceptorState) -> Vec<(Slot, Slot)> {
-    let mut holes = Vec::new();
-    let mut next = begin(executor, state);
-    for (slot, _) in state.votes(next) {
-        if slot > next {
-            holes.push((next, slot));
-        }
-        next = slot.next();
-    }
-    if next < state.mark() {
-        holes.push((next, state.mark()));
-    }
-    holes
-}
-
-/// Prints the archived chat lines below slot `end`.
-fn print_entries(
+fn print_messages(
     out: &mut impl Write,
-    service: &ServiceSpec,
-    executor: &Executor<BoxedMachine>,
-    end: Slot,
+    mut messages: impl Iterator<Item = (Slot, Message)>,
 ) -> io::Result<()> {
-    let mut next = Slot(0);
-    while next < end {
-        let page = executor.archive().page(next, PAGE_BYTES);
-        let Some((last, _)) = page.last() else { break };
-        next = last.next();
-        for (slot, body) in page.iter().filter(|(slot, _)| *slot < end) {
-            if let Some(message) = (service.message_of_entry)(body) {
-                writeln!(out, "{}", message.printed(*slot))?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Prints the chat messages in the archive, and those in the log below slot `end`.
-fn print_held(
-    out: &mut impl Write,
-    service: &ServiceSpec,
-    executor: &Executor<BoxedMachine>,
-    state: &AcceptorState,
-    end: Slot,
-) -> io::Result<()> {
-    let begin = begin(executor, state);
-    print_entries(out, service, executor, begin)?;
-    for (slot, vote) in state.votes(begin).take_while(|(slot, _)| *slot < end) {
-        if let Some(request) = vote.command.request()
-            && let Some(message) = (service.message_of_command)(&request.body)
-        {
-            writeln!(out, "{}", message.printed(slot))?;
-        }
-    }
-    Ok(())
+    messages.try_for_each(|(slot, message)| writeln!(out, "{}", message.printed(slot)))
 }
 
 fn print_json(
     out: &mut impl Write,
-    service: &ServiceSpec,
-    store: &ReadableLog,
-    state: &AcceptorState,
-    executor: &Executor<BoxedMachine>,
+    cluster: &str,
+    store: &Contents,
+    replay: &Replay,
 ) -> io::Result<()> {
-    let (identity, recovery) = (&store.identity, store.recovery);
-    let decided = decided(executor, state);
+    let Replay { service, log: state, executor, .. } = replay;
+    let (identity, recovery) = (store.identity(), store.recovery());
+    let decided = replay.decided();
     let accepted = state.votes(decided).map(|(slot, vote)| {
         json!({
             "slot": slot.0,
@@ -206,15 +136,15 @@ fn print_json(
         })
     });
     let value = json!({
-        "cluster": identity.cluster,
-        "node": identity.node.0,
-        "incarnation": identity.incarnation.0,
-        "votes": state.is_fit() && store.refusal().is_none(),
-        "corrupted": store.damage.as_ref().map(Damage::describe),
+        "cluster": cluster,
+        "node": identity.map(|it| it.node.0),
+        "incarnation": identity.map(|it| it.incarnation.0),
+        "votes": state.is_fit() && store.condition().refusal().is_none(),
+        "corrupted": store.condition().describe_damage(),
         "promised": state.promised().map(|b| json!({ "round": b.round, "owner": b.node.0 })),
         "decided": decided.0,
         "accepted": accepted.collect::<Vec<_>>(),
-        "holes": holes(executor, state).iter().map(|(from, to)| [from.0, to.0]).collect::<Vec<_>>(),
+        "holes": replay.holes().iter().map(|(from, to)| [from.0, to.0]).collect::<Vec<_>>(),
         "entries": executor.archive().extent().entries,
         "state": format!("{:016x}", executor.digest().hash),
         "records": recovery.records,
@@ -227,43 +157,50 @@ fn print_json(
 
 fn print_text(
     out: &mut impl Write,
-    service: &ServiceSpec,
-    store: &ReadableLog,
-    state: &AcceptorState,
-    (executor, has_state): (&Executor<BoxedMachine>, bool),
-    is_dropped: bool,
+    cluster: &str,
+    store: &Contents,
+    replay: &Replay,
 ) -> io::Result<()> {
-    let (identity, recovery) = (&store.identity, store.recovery);
-    let decided = decided(executor, state);
+    let Replay { service, log: state, executor, .. } = replay;
+    let (identity, recovery) = (store.identity(), store.recovery());
+    let decided = replay.decided();
     let promised = state.promised().map_or("nothing".to_owned(), |b| format!("ballot {b}"));
-    let cluster = identity.cluster.replace(crate::cluster::ALL_SUFFIX, " (all services)");
-    writeln!(out, "store      node {} of cluster {cluster}", identity.node.0)?;
-    writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
-    if let Some(damage) = &store.damage {
-        writeln!(out, "corrupted  {}", damage.describe())?;
+    let cluster = cluster.replace(crate::cluster::ALL_SUFFIX, " (all services)");
+    if let Some(identity) = identity {
+        writeln!(out, "store      node {} of cluster {cluster}", identity.node.0)?;
+        writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
+    } else {
+        writeln!(out, "store      an unknown node, assumed to be of cluster {cluster}")?;
+    }
+    if let Some(damage) = store.condition().describe_damage() {
+        writeln!(out, "corrupted  {damage}")?;
+    } else if *store.condition() == StoreCondition::Repaired {
+        writeln!(out, "repaired   the log lost records earlier, and has all of their slots again")?;
     }
     if !state.is_fit() {
         writeln!(out, "votes      not yet: this store replaces a lost store")?;
     }
     writeln!(out, "promised   {promised}")?;
     writeln!(out, "decided    every slot below {decided}")?;
-    if has_state {
-        writeln!(out, "lines      {}", executor.archive().extent().entries)?;
-        writeln!(out, "state      {:016x}", executor.digest().hash)?;
-    } else if is_dropped {
-        writeln!(out, "state      none: dropped for a state transfer, which has not finished")?;
-    } else {
-        let begin = state.trimmed();
-        writeln!(
+    match replay.state {
+        State::Replayed => {
+            writeln!(out, "lines      {}", executor.archive().extent().entries)?;
+            writeln!(out, "state      {:016x}", executor.digest().hash)?;
+        }
+        State::Dropped => {
+            writeln!(out, "state      none: dropped for a state transfer, which has not finished")?;
+        }
+        State::Absent => writeln!(
             out,
-            "state      none: the log begins at slot {begin}, which is normal for a witness"
-        )?;
+            "state      none: the log begins at slot {}, which is normal for a witness",
+            state.trimmed()
+        )?,
     }
     for (slot, vote) in state.votes(decided) {
         let ballot = vote.ballot.map_or("learnt".to_owned(), |ballot| format!("in {ballot}"));
         writeln!(out, "accepted   slot {slot} {ballot}: {}", describe(&vote.command, service))?;
     }
-    for (from, to) in holes(executor, state) {
+    for (from, to) in replay.holes() {
         writeln!(out, "hole       {}", text::inclusive(from.0..to.0))?;
     }
     let took = recovery.took.as_secs_f64() * 1000.0;
@@ -273,34 +210,4 @@ fn print_text(
 /// Describes a command as a replay does: in one line, with long texts shortened.
 fn describe(command: &Command, service: &ServiceSpec) -> String {
     annotation::describe(command, texts::of(service)).text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::paxos::{Record, Request};
-    use crate::services::chat::Message;
-
-    fn said(number: u64) -> Command {
-        let message = Message { sender: "ann".into(), text: number.to_string().into() };
-        Command::Request(Request::sample(1, number + 1, message.encode()))
-    }
-
-    /// A node crashed after persisting a received snapshot, but before recording it in its log.
-    ///
-    /// Fails if only the log's mark counts, because lines on this disk would be missing.
-    #[test]
-    fn a_snapshot_ahead_of_the_log_takes_its_place() {
-        let mut executor = Executor::new((table::DEFAULT.machine)());
-        (0..5).for_each(|slot| drop(executor.apply(Slot(slot), &said(slot))));
-        let learned = Record::Learned { first: Slot(0), commands: vec![said(0), said(1)] };
-        let state = AcceptorState::replay([learned]);
-        assert_eq!((state.mark(), decided(&executor, &state)), (Slot(2), Slot(5)));
-        assert_eq!(holes(&executor, &state), []);
-        let mut held = Vec::new();
-        print_held(&mut held, table::DEFAULT, &executor, &state, state.end())
-            .expect("a vector takes all");
-        let held = String::from_utf8(held).expect("text");
-        assert_eq!(held, "0 ann: 0\n1 ann: 1\n2 ann: 2\n3 ann: 3\n4 ann: 4\n");
-    }
 }

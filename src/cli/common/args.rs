@@ -21,8 +21,7 @@ use crate::services::table::{self, ServiceSpec};
 use crate::tools::local::process::path_flag;
 use crate::wire::cluster_id::ClusterId;
 
-/// The default name of a cluster that is given by addresses.
-pub(super) const NAME_DEFAULT: &str = "room";
+pub(super) use crate::cluster::NAME_DEFAULT;
 
 /// The heading of these flags in `--help`.
 const HEADING: &str = "Cluster";
@@ -146,6 +145,16 @@ impl ClusterArgs {
     /// Returns the cluster that the flags name.
     pub(crate) fn cluster(&self) -> Result<Cluster, Failure> {
         self.given(Service::default())
+    }
+
+    /// Returns the identity of the cluster that the flags name. Without a file or addresses, the
+    /// name and the service have their defaults.
+    pub(crate) fn identity_or_default(&self) -> Result<String, Failure> {
+        if self.is_given() {
+            return Ok(self.cluster()?.identity());
+        }
+        let name = self.cluster_name.as_deref().unwrap_or(NAME_DEFAULT);
+        Ok(self.service.unwrap_or(table::DEFAULT).identity(name))
     }
 
     /// The service that `--service` names.

@@ -18,6 +18,7 @@ pub(super) mod row;
 pub(super) mod suggested_flags;
 pub(super) mod table;
 pub(super) mod unanswered;
+pub(super) mod unidentified;
 pub(super) mod volume;
 
 pub(super) use crate::text::shell;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::exit::{Failure, Status};
 use crate::node::{self, Storage};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::storage::wal::{self, ReadableLog};
+use crate::storage::wal::{self, Contents, StoreCondition};
 use crate::text::invocation::{CLUSTER_FLAGS, PROGRAM};
 
 /// The name of the cluster file in a cluster's folder.
@@ -75,14 +75,39 @@ pub(crate) fn expand_stores(paths: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 /// Opens a store for a command that only reads it.
-pub(crate) fn read_store(path: &Path) -> Result<Storage<ReadableLog, ReadOnlyArchive>, Failure> {
-    Storage::read(path).map_err(|error| unreadable_store(path, error))
+pub(crate) fn read_store(path: &Path) -> Result<Storage<Contents, ReadOnlyArchive>, Failure> {
+    let storage = Storage::read(path).map_err(|error| unreadable_store(path, error))?;
+    check_is_store(path).map(|()| storage)
+}
+
+/// Like [`read_store`], but needs neither the archive nor the snapshots.
+pub(crate) fn read_log(path: &Path) -> Result<Contents, Failure> {
+    let log =
+        Contents::read_any(path).map_err(|it| unreadable_store(path, node::Error::Log(it)))?;
+    check_is_store(path).map(|()| log)
+}
+
+/// Fails if a store has corruption that is not repaired yet.
+pub(crate) fn check_condition(store: &Contents) -> Result<(), Failure> {
+    if *store.condition() == StoreCondition::Repairable {
+        let line = format!(
+            "{}: the write-ahead log is corrupted, but any lost slots are already decided. When \
+             the node starts, it fetches these slots from its peers",
+            store.path().display()
+        );
+        return Err(Failure::new(Status::Disk, line));
+    }
+    store.condition().refusal().map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
+/// Any folder with an entry named `log` can be read like a store that has lost its files.
+fn check_is_store(path: &Path) -> Result<(), Failure> {
+    if is_store(path) { Ok(()) } else { Err(no_store(path, &nearby_stores(path))) }
 }
 
 /// Returns the failure of a command that cannot read the store at `path`.
-pub(crate) fn unreadable_store(path: &Path, error: node::Error<wal::Error>) -> Failure {
+fn unreadable_store(path: &Path, error: node::Error<wal::Error>) -> Failure {
     match error {
-        // Any folder with an entry named `log` looks like a damaged store.
         node::Error::Log(wal::Error::Missing(_) | wal::Error::Damaged { .. })
             if !is_store(path) =>
         {

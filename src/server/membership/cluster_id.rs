@@ -14,7 +14,8 @@ use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 use crate::server::transport::outgoing::ask_for_introduction;
-use crate::storage::wal::cluster_id::StoredId;
+use crate::storage::disk::repairs;
+use crate::storage::wal::{self, cluster_id::StoredId};
 use crate::threads;
 use crate::wire::cluster_id::IdState;
 
@@ -43,6 +44,9 @@ impl IdFile {
     /// the other members recognize the store, and tell it the id again.
     pub(in crate::server) fn open(folder: PathBuf, store: Incarnation) -> (IdFile, StoredId) {
         let stored = StoredId::read(&folder, store).unwrap_or_else(|error| {
+            if matches!(error, wal::Error::Damaged { .. } | wal::Error::Newer { .. }) {
+                repairs::record(&folder);
+            }
             tracing::warn!(
                 target: LOG_TARGET,
                 "cannot read the stored cluster ID: {error}. Requesting it from the other members"

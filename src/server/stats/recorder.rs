@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use super::{Commits, Counts, DamageStats, Meter, Stats};
 use crate::client::View;
 use crate::node::{Event, NodeInput, Output};
+use crate::paxos::Wal;
 use crate::paxos::{ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot};
 use crate::server::erased::ServerNode;
 use crate::server::event_loop::jobs::{Job, QueuedJob};
 use crate::server::event_loop::peer_network::PeerNetwork;
+use crate::storage::disk::repairs;
 use crate::wire::client::{FirstRequest, Outcome, Refusal, Role};
 
 /// The event loop's counters, or nothing if the server has no meter.
@@ -28,6 +31,8 @@ struct Counters {
     /// The last known leader.
     leader: Option<NodeId>,
     kept_up_at: Option<Instant>,
+    /// The folder of the store.
+    folder: Option<PathBuf>,
 }
 
 impl StatsRecorder {
@@ -49,6 +54,7 @@ impl StatsRecorder {
             snapshots,
             leader: None,
             kept_up_at: None,
+            folder: node.wal().folder().map(Path::to_owned),
         })))
     }
 
@@ -138,7 +144,7 @@ impl StatsRecorder {
             damage: DamageStats {
                 waiting: node.unrepaired().filter(|part| !part.is_lost).count() as u64,
                 lost: node.unrepaired().filter(|part| part.is_lost).count() as u64,
-                repairs: node.repair_count(),
+                repairs: node.repair_count() + counters.folder.as_deref().map_or(0, repairs::count),
                 is_stalled: node.executor().is_stalled(),
             },
             snapshot: node.snapshot_slot(),

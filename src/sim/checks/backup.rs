@@ -81,7 +81,7 @@ impl World {
             let Machine { disk, archive, .. } = &self.cluster[*node];
             let identity = Identity::new("sim", *node, disk.store().1);
             let state = disk.inspect(AcceptorState::clone);
-            let log = Log { name: node.to_string(), identity, state, loss: None };
+            let log = Log { name: node.to_string(), identity: Some(identity), state, loss: None };
             (log, archive.after_power_cut(rng))
         });
         let first_voters = (0..self.scenario.members).map(NodeId).collect();

@@ -185,7 +185,8 @@ impl DiskArchive {
     ) -> Result<DiskArchive, ArchiveError> {
         let [archive, snapshots] = folders(store);
         for folder in [&archive, &snapshots] {
-            if !is_folder(&*files, folder)? {
+            // A missing folder lists no files, and the other one may still be of use to a backup.
+            if damaged_end != DamagedEnd::Accept && !is_folder(&*files, folder)? {
                 return Err(ArchiveError::damaged(folder, "the directory is missing"));
             }
         }

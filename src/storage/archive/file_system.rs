@@ -222,7 +222,8 @@ fn write_in<T>(folder: &Path, write: impl Fn() -> io::Result<T>) -> io::Result<T
 
 /// Whether `error` is about something that is missing from a store that still exists.
 fn is_deleted_from_store(folder: &Path, error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::NotFound && folder.with_file_name("identity").exists()
+    let exists = |name| folder.with_file_name(name).exists();
+    error.kind() == io::ErrorKind::NotFound && (exists("identity") || exists("log"))
 }
 
 impl OpenFile for File {

@@ -14,6 +14,7 @@ use super::snapshots::{Folder, Snapshots};
 use crate::paxos::AcceptorState;
 use crate::rsm::ArchiveError;
 use crate::storage::disk::blocks::is_unreadable;
+use crate::storage::disk::repairs;
 
 const LOG_TARGET: &str = "indelible::shelf::disk_shelf";
 
@@ -83,6 +84,7 @@ impl DiskArchive {
             folder.path.display()
         );
         Snapshots::new(folder).remove_all()?;
+        repairs::record(store);
         open()
     }
 }

@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::disk_archive::{DamagedEnd, DiskArchive, SEGMENT_BYTES};
+use super::disk_archive::{DamagedEnd, DiskArchive, SEGMENT_BYTES, folders};
+use super::file::{SEAL_BYTES, SNAPSHOT};
 use super::file_system::{FileSystem, Os};
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::repair::Repairer;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, HashSwitch, SnapshotBytes, SnapshotStore};
+use crate::wire::codec;
 
 /// A read-only view of an archive store. All clones share the same view.
 #[derive(Clone, Debug)]
@@ -49,6 +51,22 @@ impl ReadOnlyArchive {
         fingerprint: u32,
     ) -> Result<ReadOnlyArchive, ArchiveError> {
         ReadOnlyArchive::open_in(Arc::new(Os), store, fingerprint, DamagedEnd::Accept)
+    }
+
+    /// Like [`open_damaged`](ReadOnlyArchive::open_damaged), for a store whose fingerprint is
+    /// unknown. Takes the one with which a snapshot is intact; the view is empty if there is none.
+    pub(crate) fn open_unidentified(store: &Path) -> ReadOnlyArchive {
+        let [_, folder] = folders(store);
+        let open = |slot| {
+            // The fingerprint is the first field after the seal.
+            let start = Os.read_start(&SNAPSHOT.path(&folder, slot), SEAL_BYTES as u64 + 4).ok()?;
+            let fingerprint = codec::decode(start.get(SEAL_BYTES..)?).ok()?;
+            let archive = ReadOnlyArchive::open_damaged(store, fingerprint).ok()?;
+            (!archive.stored().ok()?.is_empty()).then_some(archive)
+        };
+        let slots = SNAPSHOT.list(&Os, &folder).unwrap_or_default();
+        let found = slots.into_iter().rev().find_map(open);
+        found.unwrap_or_else(|| ReadOnlyArchive::over(store, None))
     }
 
     /// Returns a handle of the files, whose methods for reading show what is left of them.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct Lock {
     _file: File,
+    _folder: Option<File>,
 }
 
 /// The reason why a lock was not taken.
@@ -45,7 +46,16 @@ impl Lock {
             writeln!(file, "{}", std::process::id())
         };
         write_pid(&mut file).map_err(Refusal::Io)?;
-        Ok(Lock { _file: file })
+        Ok(Lock { _file: file, _folder: None })
+    }
+
+    /// Also holds a shared lock on a folder, which makes `systemd-tmpfiles` spare the folder's
+    /// content. That is only a precaution, so a folder that cannot be locked is no error.
+    #[must_use]
+    pub fn protecting(self, folder: &Path) -> Lock {
+        let mut folder = File::open(folder).ok();
+        let locked = folder.take_if(|folder| wait(folder, File::try_lock_shared).is_ok());
+        Lock { _folder: locked, ..self }
     }
 
     /// Takes a shared lock for reading, without changing the file. Returns `None` if there is no
@@ -60,7 +70,7 @@ impl Lock {
             file => file.map_err(Refusal::Io)?,
         };
         wait(&mut file, File::try_lock_shared)?;
-        Ok(Some(Lock { _file: file }))
+        Ok(Some(Lock { _file: file, _folder: None }))
     }
 
     /// Whether the lock can be taken now. Creates no file, and never locks another process out.

@@ -14,6 +14,7 @@ pub(crate) mod lock;
 pub(crate) mod mode;
 pub(crate) mod mounts;
 pub(crate) mod presence;
+pub(crate) mod repairs;
 pub(crate) mod slots;
 pub(crate) mod space;
 pub(crate) mod stderr;

@@ -19,7 +19,7 @@ pub struct Presence {
 type Inode = (u64, u64);
 
 /// The minimum time between two checks.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Presence {
     /// Records the inodes of the given files, which must exist.
@@ -42,7 +42,8 @@ impl Presence {
         self.find_missing()
     }
 
-    fn find_missing(&self) -> Option<&Path> {
+    /// Like [`missing`](Presence::missing), but always checks.
+    pub(crate) fn find_missing(&self) -> Option<&Path> {
         let is_missing = |(path, then): &&(PathBuf, Inode)| match inode(path) {
             Ok(now) => now != *then,
             // Other errors do not prove that the file is missing.

@@ -49,6 +49,12 @@ impl StoredId {
         }
     }
 
+    /// The incarnation of the store that has written the file, if the file is intact.
+    pub(super) fn owner(folder: &Path) -> Option<Incarnation> {
+        let (owner, _) = FILE.read::<(Incarnation, StoredId)>(&folder.join(FILE_NAME)).ok()??;
+        Some(owner)
+    }
+
     /// Returns the settled id of the store, if that differs from `expected`.
     pub(crate) fn other_than(
         expected: ClusterId,

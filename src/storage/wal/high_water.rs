@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::error::Error;
 use super::log_codec::Mark;
+use crate::storage::disk::repairs;
 use crate::storage::disk::slots::{Found, Slots};
 use crate::wire::codec;
 
@@ -68,6 +69,7 @@ impl HighWater {
         let io = |error| Error::io(path, error);
         if self.written.may_be_outdated {
             self.slots = Slots::replace(path, &codec::encode(&mark)).map_err(io)?;
+            repairs::record(path);
             tracing::warn!(
                 target: LOG_TARGET,
                 "{}: replaced the file, which had an unreadable block. Check the disk for errors",

@@ -4,6 +4,8 @@
 //! other store has version 5. Versions 1, 3 and 4 are raised when the store is opened. An older
 //! binary would otherwise take newer data for corruption.
 
+mod watch;
+
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -14,6 +16,8 @@ use super::sealed::SealedFile;
 use crate::cluster::{ALL, Service, describe_identity, split_identity};
 use crate::paxos::{Config, Incarnation, NodeId};
 use crate::wire::codec;
+
+pub(super) use watch::IdentityWatch;
 
 /// The identity of a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

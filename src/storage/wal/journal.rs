@@ -142,6 +142,18 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
     Ok(found)
 }
 
+impl<V: AsRef<[u8]>> LoadedLog<V> {
+    /// Whether the files still hold the damaged values of this gap, and do not merely lack them.
+    pub(super) fn has_bad_bytes_in(&self, gap: &Range<u64>) -> bool {
+        // A damaged record stays in the tail until its fill is moved to sled.
+        let is_in_tail = self.fills.front().is_some_and(|oldest| oldest.first < gap.end);
+        let mut values = self.values.iter().filter(|(number, _)| gap.contains(number));
+        is_in_tail
+            || values
+                .any(|(number, it)| group::verify(it.as_ref(), *number, self.fingerprint).is_err())
+    }
+}
+
 impl<V> LoadedLog<V> {
     /// Checks that a crash explains the `torn` values of an incomplete commit.
     pub(super) fn check_torn(&self, torn: &Range<u64>) -> Result<(), Error> {

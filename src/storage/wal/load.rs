@@ -14,9 +14,10 @@ use super::high_water::StoredMark;
 use super::identity::Identity;
 use super::journal::{self, LoadedLog};
 use super::log_codec::{self, DecodedLog, Fault, Mark};
-use super::salvage::{self, Age, View};
+use super::salvage::{self, Age, Excerpt};
 use super::sled_file::{End, SledFile, Source};
 use super::sled_repair;
+use super::tail::{self, Fill};
 
 /// A log from which the node may vote.
 pub(super) struct AcceptedLog {
@@ -81,6 +82,27 @@ pub(super) fn readable_values(store: &Path, fingerprint: u32) -> Result<Vec<(u64
     LogFiles { store, sled: read_sled_file(store)?, device, fingerprint }.confirmed_values()
 }
 
+/// Returns the values that are certainly no imitations, whichever store has written them.
+pub(super) fn authentic_values(store: &Path) -> Result<Vec<(u64, Bytes)>, Error> {
+    let mut values = Vec::new();
+    if store.join("log/db").exists() {
+        let sled = read_sled_file(store)?;
+        let excerpts = sled.excerpts(sled.last_end()).map_err(|error| sled_error(store, error))?;
+        values.extend(excerpts.into_iter().flat_map(|excerpt| excerpt.values));
+    }
+    let device = OsDevice::read_only(store);
+    let content = match device.read_tail() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(values),
+        read => read.map_err(|error| Error::io(device.tail_path(), error))?.bytes,
+    };
+    if let Some(run) = tail::newest_run(&content) {
+        let records = tail::records(&content, device.area_bytes(), Fill::first_of(run));
+        let numbered = records.into_iter().flat_map(|record| (record.first..).zip(record.values));
+        values.extend(numbered.map(|(number, (_, value))| (number, value.into())));
+    }
+    Ok(values)
+}
+
 impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
     /// Reads the log, whose high-water mark is `written`.
     pub(super) fn load(&self, stored: StoredMark) -> Result<AcceptedLog, Error> {
@@ -135,14 +157,14 @@ impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
 
     /// The values that a salvage confirms, whether or not the node may vote from them.
     pub(super) fn confirmed_values(&self) -> Result<Vec<(u64, Bytes)>, Error> {
-        let mut views = self.views(self.sled.last_end())?;
+        let mut excerpts = self.excerpts(self.sled.last_end())?;
         // Without the check of the high-water mark, the file may have lost any part of its end.
-        views.iter_mut().for_each(|view| view.age = Age::Earlier);
-        Ok(salvage::salvage(views, &self.device, self.fingerprint)?.values)
+        excerpts.iter_mut().for_each(|excerpt| excerpt.age = Age::Earlier);
+        Ok(salvage::salvage(excerpts, &self.device, self.fingerprint)?.values)
     }
 
-    fn views(&self, end: End) -> Result<Vec<View>, Error> {
-        self.sled.views(end).map_err(|error| sled_error(self.store, error))
+    fn excerpts(&self, end: End) -> Result<Vec<Excerpt>, Error> {
+        self.sled.excerpts(end).map_err(|error| sled_error(self.store, error))
     }
 
     fn load_intact(
@@ -156,7 +178,7 @@ impl<S: Source, D: Device + Clone + 'static> LogFiles<'_, S, D> {
     }
 
     fn salvage(&self, end: End, written: Mark) -> Result<AcceptedLog, Error> {
-        let salvaged = salvage::salvage(self.views(end)?, &self.device, self.fingerprint)?;
+        let salvaged = salvage::salvage(self.excerpts(end)?, &self.device, self.fingerprint)?;
         if let Some(fault) = salvaged.fault {
             return Err(self.refusal(fault));
         }

@@ -7,10 +7,14 @@
 
 use std::path::Path;
 
+use super::cluster_id;
 use super::error::Error;
 use super::sealed::SealedFile;
 use crate::paxos::{AcceptorState, Config, Incarnation, NodeId, Slot};
+use crate::storage::disk::repairs;
 use crate::wire::introduction::Members;
+
+const LOG_TARGET: &str = "indelible::wal::store";
 
 const FILE: SealedFile = SealedFile { magic: b"INDELMEM", format: 1, name: "members" };
 
@@ -40,7 +44,17 @@ pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Res
             if let Some(evidence) = contradiction(config, state) {
                 return Err(refusal(store, &listed, evidence));
             }
-            FILE.write(&path, &listed)
+            FILE.write(&path, &listed)?;
+            // The stores that were used without this file are older than the file `cluster-id`.
+            if state.promised().is_some() && store.join(cluster_id::FILE_NAME).exists() {
+                repairs::record(&path);
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "{}: the file was missing, and has been written again",
+                    path.display()
+                );
+            }
+            Ok(())
         }
     }
 }

@@ -1,14 +1,26 @@
 //! Recovers the log's values from a damaged file of sled, and from the tail.
 //!
+//! | damage | outcome |
+//! |---|---|
+//! | a value of which sled's file or the tail has an intact copy | the copy is used |
+//! | a trimmed value, or a signpost | nothing is lost |
+//! | commits in the middle, whose slots are all decided | the node fetches the slots |
+//! | commits in the middle, with an undecided vote | the store refuses to open |
+//! | a record that no peer can supply, such as a trim | the store refuses to open |
+//! | the last flush, above the high-water mark | it is removed as a torn write |
+//! | the last flush, below that mark or unreadable | the store refuses to open |
+//! | two different values with one number | both count as lost |
+//! | a value of a different store or of a newer release | the store refuses to open |
+//!
 //! Each value has its own checksum, number and fingerprint, so an intact one is easy to recognize.
 //! But the file also holds values that are no longer part of the log. A wrong vote is far worse
 //! than a refusal, so a value counts only if it is *confirmed*, and is otherwise *doubtful*. A
 //! doubtful value is left out. In the middle of the log, `repair` then decides whether its loss is
 //! safe. At the end, a missing value would pass for a torn write, so the store refuses to open.
 //!
-//! **Views.** The file is a history of changes, which damage divides into unbroken stretches.
-//! Replaying one stretch yields a [`View`]: some of the values that sled held at the moment at
-//! which the stretch ends. Nothing in a view had been removed or replaced by then.
+//! **Excerpts.** The file is a history of changes, which damage divides into unbroken stretches.
+//! Replaying one stretch yields an [`Excerpt`]: some of the values that sled held at the moment at
+//! which the stretch ends. Nothing in an excerpt had been removed or replaced by then.
 //!
 //! **Numbers that were used twice.** The log drops a commit, and uses its numbers again, in three
 //! cases:
@@ -18,16 +30,17 @@
 //! 3. sled found a hole before the commit, and overwrote the rest of the file while it opened.
 //!
 //! The third case leaves no value behind. In the other two, the next start removes the values
-//! before it writes anything else. So in any view, only the highest commit can be one that was
+//! before it writes anything else. So in any excerpt, only the highest commit can be one that was
 //! dropped later, and every value below it is confirmed. The highest commit is confirmed if it is
-//! complete and fits in the tail, or if the view is current and no value is known beyond it. This
-//! holds even if the twin that replaced a dropped value is no longer visible, and for the commit
-//! just before a gap. It holds for each value separately, so no long commit is spliced from two
-//! attempts.
+//! complete and fits in the tail, or if the excerpt is current and no value is known beyond it.
+//! This holds even if the value that replaced a dropped one is no longer visible, and for the
+//! commit just before a gap. It holds for each value separately, so no long commit is spliced from
+//! two attempts.
 //!
 //! Two checks guard against a history that this argument does not cover. Two different values with
 //! one number are both doubtful. If a commit's summary does not follow from its predecessor, both
-//! commits are doubtful. Matching summaries confirm nothing, because twins can have the same.
+//! commits are doubtful. Matching summaries confirm nothing, because two attempts at a commit can
+//! have the same.
 //!
 //! **Imitations.** A user's message can contain a value with the right fingerprint. Only values in
 //! sled's own frames count, and a frame that may lie inside a damaged or half-overwritten value is
@@ -37,17 +50,17 @@
 //! record. If that record is lost, `repair` refuses the log.
 //!
 //! **Signposts and old fills.** An intact record of the tail was synced before anything followed
-//! it, so it is never dropped. The tail is therefore one more current view, which includes its old
-//! fills. A signpost only names a run of the tail, as the tail's first record does. So a lost or
-//! outdated signpost, or a second one from an interrupted step, changes nothing.
+//! it, so it is never dropped. The tail is therefore one more current excerpt, which includes its
+//! old fills. A signpost only names a run of the tail, as the tail's first record does. So a lost
+//! or outdated signpost, or a second one from an interrupted step, changes nothing.
 //!
 //! **An unreadable block** is retried, and then counts as damage, never as a torn end. In the last
 //! flush, or where the tail's next record could be, it may hide a whole commit, so the store
 //! refuses to open.
 //!
 //! **The end of the log.** A hole may hide whole commits, and no later summary reveals those at the
-//! end. So the log must end in a current view, beyond each doubtful value and signpost. As always,
-//! it must also reach its high-water mark.
+//! end. So the log must end in a current excerpt, beyond each doubtful value and signpost. As
+//! always, it must also reach its high-water mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -63,7 +76,7 @@ use crate::storage::disk::blocks::Blocks;
 
 /// Some of the values that sled or the tail held at one moment, with their numbers.
 #[derive(Debug)]
-pub(super) struct View {
+pub(super) struct Excerpt {
     pub(super) age: Age,
     pub(super) values: Vec<(u64, Bytes)>,
     /// Values that may be imitations, or may have been obsolete at that moment.
@@ -84,7 +97,7 @@ pub(super) struct Salvaged {
     pub(super) values: Vec<(u64, Bytes)>,
     /// The position that the log may have reached, judging by the signposts and doubtful values.
     doubtful_end: u64,
-    /// The number after the highest value in a current view, or 0.
+    /// The number after the highest value in a current excerpt, or 0.
     current_end: u64,
     /// A reason to refuse the log that does not depend on the values.
     pub(super) fault: Option<Fault>,
@@ -93,7 +106,7 @@ pub(super) struct Salvaged {
 impl Salvaged {
     /// Checks that no damage can hide a commit after `next`, where the confirmed commits end.
     pub(super) fn check_end(&self, next: u64) -> Result<(), Fault> {
-        // An empty log ends in no view, so nothing shows that it is complete.
+        // An empty log ends in no excerpt, so nothing shows that it is complete.
         if next > 0 && self.doubtful_end <= next && next <= self.current_end {
             return Ok(());
         }
@@ -103,15 +116,15 @@ impl Salvaged {
     }
 }
 
-/// The evidence that the views have given so far.
+/// The evidence that the excerpts have given so far.
 #[derive(Default)]
 struct Evidence {
     /// The first value seen with each number.
     seen: BTreeMap<u64, Bytes>,
     confirmed: BTreeSet<u64>,
-    /// The highest commit of a current view, if a start could have dropped it.
+    /// The highest commit of a current excerpt, if a start could have dropped it.
     confirmed_if_last: Vec<u64>,
-    /// The numbers of values that are doubtful even if a view confirms them.
+    /// The numbers of values that are doubtful even if an excerpt confirms them.
     disputed: BTreeSet<u64>,
     /// The runs of the tail that signposts name.
     runs: BTreeSet<u64>,
@@ -125,15 +138,15 @@ struct Evidence {
     area_bytes: usize,
 }
 
-/// Combines the views of sled's file with the tail.
+/// Combines the excerpts of sled's file with the tail.
 pub(super) fn salvage(
-    views: Vec<View>,
+    excerpts: Vec<Excerpt>,
     device: &dyn Device,
     fingerprint: u32,
 ) -> Result<Salvaged, Error> {
     let area_bytes = device.area_bytes();
     let mut evidence = Evidence { fingerprint, area_bytes, ..Evidence::default() };
-    views.into_iter().for_each(|view| evidence.add(view));
+    excerpts.into_iter().for_each(|excerpt| evidence.add(excerpt));
     let content = match device.read_tail() {
         Ok(content) => content,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -153,7 +166,7 @@ pub(super) fn salvage(
         may_hide_record |= tail::may_hide_record(&content, area_bytes, &records);
         let numbered = records.into_iter().flat_map(|record| (record.first..).zip(record.values));
         let values = numbered.map(|(number, (_, value))| (number, value.into())).collect();
-        evidence.add(View { age: Age::Current, values, doubtful: Vec::new() });
+        evidence.add(Excerpt { age: Age::Current, values, doubtful: Vec::new() });
     }
     if may_hide_record {
         evidence.fault.get_or_insert(Fault::Damaged(tail::UNREADABLE_END.into()));
@@ -162,9 +175,9 @@ pub(super) fn salvage(
 }
 
 impl Evidence {
-    fn add(&mut self, view: View) {
+    fn add(&mut self, excerpt: Excerpt) {
         let fingerprint = self.fingerprint;
-        for (number, value) in view.doubtful {
+        for (number, value) in excerpt.doubtful {
             if let Some(fill) = group::fill_of_signpost(&value, number, fingerprint) {
                 self.doubtful_signposts.push((number, fill.run));
             } else if group::verify(&value, number, fingerprint).is_ok() {
@@ -175,7 +188,7 @@ impl Evidence {
         let mut has_signpost = false;
         // The number at which the highest commit begins. A signpost begins one, too.
         let mut highest = 0;
-        for (number, value) in view.values {
+        for (number, value) in excerpt.values {
             let part = match group::verify(&value, number, fingerprint) {
                 Ok(part) => part,
                 Err(ValueError::Checksum | ValueError::Misplaced(_)) => continue,
@@ -195,7 +208,7 @@ impl Evidence {
             }
         }
         let mut highest_commit = Vec::from_iter(values.split_off(&highest));
-        let is_current = view.age == Age::Current;
+        let is_current = excerpt.age == Age::Current;
         if is_current && has_signpost {
             // The step was interrupted. The tail has this commit, unless it was never acknowledged.
             highest_commit.clear();
@@ -286,12 +299,12 @@ mod tests {
         commits.iter().map(encode).collect()
     }
 
-    /// Returns the numbers of the values that an earlier and a current view confirm.
+    /// Returns the numbers of the values that an earlier and a current excerpt confirm.
     fn confirmed(earlier: &[(u64, Bytes)], current: &[(u64, Bytes)]) -> Vec<u64> {
         let mut evidence =
             Evidence { fingerprint: FINGERPRINT, area_bytes: 4096, ..Evidence::default() };
         for (age, values) in [(Age::Earlier, earlier), (Age::Current, current)] {
-            evidence.add(View { age, values: values.to_vec(), doubtful: Vec::new() });
+            evidence.add(Excerpt { age, values: values.to_vec(), doubtful: Vec::new() });
         }
         evidence.conclude().values.iter().map(|(number, _)| *number).collect()
     }
@@ -320,7 +333,7 @@ mod tests {
 
     /// Damage has zeroed the end of sled's file, including the removal of a torn commit.
     #[test]
-    fn a_current_view_confirms_no_torn_commit_that_others_follow() {
+    fn a_current_excerpt_confirms_no_torn_commit_that_others_follow() {
         let commands = (0..2000).map(command).collect();
         let run = Run { ballot: ballot(1, 2), after: Slot(0), first: Slot(0), commands };
         let mut torn = LogEncoder::fresh(FINGERPRINT).write(&[Record::Accepted(run)]);

@@ -2,7 +2,7 @@
 //!
 //! sled takes the first bad checksum for a torn end, and overwrites everything after it while it
 //! opens. This module therefore reads the file first. For an intact file, it returns what sled
-//! would. For a damaged file, it returns the [`View`]s from which `salvage` recovers the log.
+//! would. For a damaged file, it returns the [`Excerpt`]s from which `salvage` recovers the log.
 //!
 //! A *hole* is a place without a valid frame. A power cut tears only the flush in progress, and the
 //! padding of the flush before it. So a hole can be a torn end only if at most one flush follows
@@ -23,7 +23,7 @@ use self::format::Index;
 use self::pages::{Location, Neighbors, Pages};
 use self::scan::{Scan, Stretch};
 use super::group;
-use super::salvage::{Age, View};
+use super::salvage::{Age, Excerpt};
 use super::sled_log::SEGMENT_BYTES;
 use crate::storage::disk::blocks::{self, Readable};
 
@@ -114,17 +114,17 @@ impl<S: Source> SledFile<S> {
     }
 
     /// What each stretch before `end` shows of sled's content at the moment at which it ends.
-    pub(super) fn views(&self, end: End) -> io::Result<Vec<View>> {
+    pub(super) fn excerpts(&self, end: End) -> io::Result<Vec<Excerpt>> {
         let stretches = &self.stretches[..end.0];
         let mut neighbors = Neighbors::default();
         for stretch in stretches.iter().filter(|stretch| !stretch.is_doubtful) {
             neighbors.add(&stretch.pages);
         }
-        let mut views = Vec::new();
+        let mut excerpts = Vec::new();
         for (at, stretch) in stretches.iter().enumerate() {
             let is_last = at + 1 == end.0 && stretch.hole.is_some_and(|hole| !hole.is_damage);
             let age = if is_last { Age::Current } else { Age::Earlier };
-            let mut view = View { age, values: Vec::new(), doubtful: Vec::new() };
+            let mut excerpt = Excerpt { age, values: Vec::new(), doubtful: Vec::new() };
             for (key, location, is_in_tree) in stretch.pages.values(&neighbors) {
                 let value = self.value(location)?;
                 // The rest of the key may be lost with its page. Other trees hold no log values.
@@ -132,14 +132,14 @@ impl<S: Source> SledFile<S> {
                     continue;
                 };
                 if is_in_tree && !stretch.is_doubtful {
-                    view.values.push((number, value));
+                    excerpt.values.push((number, value));
                 } else {
-                    view.doubtful.push((number, value));
+                    excerpt.doubtful.push((number, value));
                 }
             }
-            views.push(view);
+            excerpts.push(excerpt);
         }
-        Ok(views)
+        Ok(excerpts)
     }
 
     fn value(&self, location: Location) -> io::Result<Bytes> {

@@ -21,7 +21,7 @@ use super::error::Error;
 use super::sled_file::format::Index;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
 use crate::storage::disk::space::Space;
-use crate::storage::disk::{ballast, blocks, sync};
+use crate::storage::disk::{ballast, blocks, repairs, sync};
 
 const LOG_TARGET: &str = "indelible::wal::sled_log";
 
@@ -53,6 +53,7 @@ pub(super) fn open_intact(folder: &Path, values: &[(u64, Bytes)]) -> Result<Sled
         // Only sled's own bookkeeping is lost, such as a page above the leaves.
         Err(Error::Damaged { path, what }) => {
             tracing::warn!(target: LOG_TARGET, "{}: {what}; rewriting the file", path.display());
+            repairs::record(folder);
             rewrite(folder, values)
         }
         Err(error) => Err(error),
@@ -250,6 +251,7 @@ fn set_aside(path: &Path, folder: &Path) -> Result<(), Error> {
     let mut name = OsString::from("unusable-");
     name.extend(path.file_name());
     let target = folder.join(name);
+    repairs::record(path);
     tracing::warn!(
         target: LOG_TARGET,
         "{}: the file is corrupted or does not belong here; renaming it to {}. It holds no log \

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use super::device::{AREA_BYTES, BLOCK_BYTES, Device, OsDevice, TailFile, write_zeros};
 use super::error::Error;
 use crate::storage::disk::blocks::Blocks;
+use crate::storage::disk::repairs;
 
 const LOG_TARGET: &str = "indelible::wal::journal";
 
@@ -213,6 +214,7 @@ impl Tail {
         let erase = |at: &usize| write_zeros(self.file.as_ref(), *at..at + BLOCK_BYTES);
         let erased = unreadable.iter().try_for_each(erase).and_then(|()| self.file.sync());
         erased.map_err(|error| Error::io(&self.path, error))?;
+        repairs::record(&self.path);
         tracing::warn!(
             target: LOG_TARGET,
             "{}: overwrote {} KiB that could not be read. Check the disk for errors",

@@ -19,11 +19,17 @@ pub(super) struct CombinedArchive {
     pub(super) own: ReadOnlyArchive,
     /// The entries that the snapshot of this archive does not need.
     pub(super) base: Extent,
-    /// The files of all stores.
-    pub(super) stores: Arc<[Repairer]>,
+    /// The entries that this snapshot names.
+    pub(super) named: Extent,
+    /// The archives of all stores.
+    pub(super) stores: Arc<[ReadOnlyArchive]>,
 }
 
 impl CombinedArchive {
+    fn files(&self) -> impl Iterator<Item = Repairer> {
+        self.stores.iter().filter_map(ReadOnlyArchive::files)
+    }
+
     /// Moves the base past the last entry of `all` that no store has, to the next header of a
     /// segment: only those have the hash from which the later entries continue.
     pub(super) fn skip_lost(&mut self, all: Extent) {
@@ -35,7 +41,7 @@ impl CombinedArchive {
                 next = last.next();
                 continue;
             }
-            let parts = self.stores.iter().filter_map(|store| store.0.inspect(self.base, next));
+            let parts = self.files().filter_map(|store| store.0.inspect(self.base, next));
             let after = parts.map(|part| part.to).min_by_key(|to| to.end);
             self.base = after.filter(|after| after.end < all.end).unwrap_or(all);
             next = self.base.end;
@@ -54,14 +60,14 @@ impl CombinedArchive {
         let damage = own.inspect(self.base, from).filter(|it| it.slots().contains(&from))?;
         // Such a part does not fit into memory, so only the hash of the whole backup checks it.
         if damage.is_too_long() {
-            return self.stores.iter().find_map(|store| intact_in(&*store.0, damage.to.end));
+            return self.files().find_map(|store| intact_in(&*store.0, damage.to.end));
         }
-        let copies = self.stores.iter().flat_map(|Repairer(store)| {
+        let copies = self.files().flat_map(|Repairer(store)| {
             damage
                 .left
                 .holes
                 .iter()
-                .flat_map(|hole| store.salvage(hole.clone(), usize::MAX).entries)
+                .flat_map(move |hole| store.salvage(hole.clone(), usize::MAX).entries)
         });
         let Some(mut page) = damage.complete(copies) else {
             let holes = Vec::from_iter(
@@ -113,8 +119,13 @@ impl ArchiveStore for CombinedArchive {
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         self.own.cut(to).or_else(|error| match self.own.files() {
-            // The last entries may be in another store, or below the base.
-            Some(Repairer(files)) if files.cut_despite_damage(to) => self.own.cut(to),
+            // The last entries may be in another store, or below the base. No snapshot vouches
+            // for a longer extent: after an omitted command, the files have different entries.
+            Some(Repairer(files))
+                if to.entries <= self.named.entries && files.cut_despite_damage(to) =>
+            {
+                self.own.cut(to)
+            }
             Some(_) | None => Err(error),
         })
     }
@@ -128,7 +139,12 @@ impl ArchiveStore for CombinedArchive {
     }
 
     fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
-        self.own.read_spilled(from)
+        let own = self.own.read_spilled(from)?;
+        if !own.is_empty() {
+            return Ok(own);
+        }
+        let mut copies = self.stores.iter().filter_map(|store| store.read_spilled(from).ok());
+        Ok(copies.find(|commands| !commands.is_empty()).unwrap_or_default())
     }
 
     fn repairer(&self) -> Option<Repairer> {

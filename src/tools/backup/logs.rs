@@ -29,7 +29,8 @@ const FILLED_SLOTS_MAX: u64 = 1 << 20;
 pub(crate) struct Log {
     /// The name of the store in messages.
     pub(crate) name: String,
-    pub(crate) identity: Identity,
+    /// `None` if the store has lost its file `identity`.
+    pub(crate) identity: Option<Identity>,
     pub(crate) state: AcceptorState,
     /// The effect of corruption on the log, if there is any.
     pub(crate) loss: Option<Loss>,
@@ -65,14 +66,18 @@ impl Log {
         self.loss.is_some_and(|loss| loss.below > slot)
     }
 
+    fn node(&self) -> Option<NodeId> {
+        self.identity.as_ref().map(|identity| identity.node)
+    }
+
     fn cannot_vote(&self) -> bool {
         self.loss.is_some_and(|loss| loss.is_fatal)
     }
 
     /// The newest incarnation of each node that this log records, including the store's own.
     fn known_stores(&self) -> BTreeMap<NodeId, Incarnation> {
-        let own = (self.identity.node, self.identity.incarnation);
-        let all = self.state.incarnations().into_iter().chain([own]);
+        let own = self.identity.as_ref().map(|it| (it.node, it.incarnation));
+        let all = self.state.incarnations().into_iter().chain(own);
         all.filter(|(_, incarnation)| *incarnation != Incarnation::NONE).collect()
     }
 
@@ -88,9 +93,11 @@ impl Log {
 
     /// Returns the evidence that two logs belong to different clusters, whose names may be equal.
     fn contradiction(&self, other: &Log, all: &[Log]) -> Option<String> {
-        let (cluster, others) = (&self.identity.cluster, &other.identity.cluster);
-        if cluster != others {
-            let (cluster, others) = (describe_identity(cluster), describe_identity(others));
+        let identities = self.identity.as_ref().zip(other.identity.as_ref());
+        if let Some((own, theirs)) = identities
+            && own.cluster != theirs.cluster
+        {
+            let [cluster, others] = [own, theirs].map(|it| describe_identity(&it.cluster));
             return Some(format!("their cluster names are {cluster} and {others}"));
         }
         let mut shares_a_request = false;
@@ -108,9 +115,9 @@ impl Log {
         }
         let (mut own, mut theirs) = (self.known_stores(), other.known_stores());
         // Ignore incarnations that one of these two stores has replaced; they prove nothing.
-        if self.identity.node != other.identity.node {
+        if identities.is_none_or(|(own, theirs)| own.node != theirs.node) {
             let is_replaced_by = |log: &Log, node: NodeId, store: Incarnation| {
-                node == log.identity.node && store < log.identity.incarnation
+                log.identity.as_ref().is_some_and(|it| node == it.node && store < it.incarnation)
             };
             own.retain(|node, store| !is_replaced_by(other, *node, *store));
             theirs.retain(|node, store| !is_replaced_by(self, *node, *store));
@@ -124,6 +131,14 @@ impl Log {
     }
 }
 
+/// The error for two stores that this evidence assigns to different clusters.
+pub(super) fn different_clusters(one: &str, other: &str, evidence: &str) -> StoresError {
+    StoresError::Mismatch(format!(
+        "{one} and {other} appear to belong to different clusters: {evidence}. Pass only stores \
+         from the same cluster"
+    ))
+}
+
 impl Logs {
     /// Checks that these logs belong to one cluster.
     pub(super) fn of_one_cluster(logs: Vec<Log>) -> Result<Logs, StoresError> {
@@ -133,20 +148,16 @@ impl Logs {
         for (at, log) in logs.iter().enumerate() {
             for other in &logs[at + 1..] {
                 if let Some(evidence) = log.contradiction(other, &logs) {
-                    return Err(StoresError::Mismatch(format!(
-                        "{} and {} appear to belong to different clusters: {evidence}. Pass only \
-                         stores from the same cluster",
-                        log.name, other.name
-                    )));
+                    return Err(different_clusters(&log.name, &other.name, &evidence));
                 }
             }
         }
         Ok(Logs(logs))
     }
 
-    /// The identity of the cluster.
-    pub(super) fn cluster(&self) -> &str {
-        &self.0[0].identity.cluster
+    /// The identity of the cluster, unless all stores have lost it.
+    pub(super) fn cluster(&self) -> Option<&str> {
+        self.0.iter().find_map(|log| Some(log.identity.as_ref()?.cluster.as_str()))
     }
 
     /// All commands in the logs, whether decided or not.
@@ -154,9 +165,9 @@ impl Logs {
         self.0.iter().flat_map(|log| log.state.votes(Slot(0))).map(|(_, vote)| &vote.command)
     }
 
-    /// Whether any log is corrupted.
-    pub(super) fn has_loss(&self) -> bool {
-        self.0.iter().any(|log| log.loss.is_some())
+    /// The highest decided mark.
+    pub(super) fn mark(&self) -> Slot {
+        self.0.iter().map(|log| log.state.mark()).max().unwrap_or_default()
     }
 
     /// Whether any log is too corrupted to vote from.
@@ -165,22 +176,21 @@ impl Logs {
     }
 
     /// Returns the decided commands from a slot up to the highest decided mark. A slot that no log
-    /// holds as decided is an error, unless corruption explains it and it is not below
-    /// `tolerated_from`. Such a slot is `None`.
+    /// holds as decided is `None`, and is an error if it is below `tolerated_from`. So is a missing
+    /// slot 0 that corruption does not explain: without a snapshot, there is no state to continue.
     pub(super) fn decided(
         &self,
         from: Slot,
         tolerated_from: Option<Slot>,
     ) -> Result<Vec<Option<&Command>>, StoresError> {
-        let end = self.0.iter().map(|log| log.state.mark()).max().unwrap_or_default();
         let mut commands = Vec::new();
         let mut lost = 0;
-        for slot in (from.0..end.0).map(Slot) {
+        for slot in (from.0..self.mark().0).map(Slot) {
             let held = self.0.iter().find_map(|log| log.decided(slot));
             if held.is_none() {
                 lost += 1;
                 let is_tolerated = tolerated_from.is_some_and(|first| slot >= first)
-                    && self.0.iter().any(|log| log.has_lost(slot));
+                    && (slot > Slot(0) || self.0.iter().any(|log| log.has_lost(slot)));
                 if !is_tolerated {
                     return Err(self.gap(slot));
                 }
@@ -206,7 +216,7 @@ impl Logs {
             let has_slot = log.loss.is_none() && log.state.trimmed() <= slot;
             has_slot && self.disqualification(log, voters).is_none()
         });
-        let nodes = BTreeSet::from_iter(intact.clone().map(|log| log.identity.node));
+        let nodes = BTreeSet::from_iter(intact.clone().filter_map(Log::node));
         if nodes.len() * 2 <= voters.len() {
             return None;
         }
@@ -254,13 +264,14 @@ impl Logs {
                 let ballot = vote.ballot.filter(counts)?;
                 Some(PValue { ballot, slot, command: vote.command.clone() })
             });
+            let incarnation = identity.as_ref().map_or(Incarnation::NONE, |it| it.incarnation);
             let mut promise = Promise {
                 ballot,
                 mark,
                 accepted_in: accepted_in(log),
                 accepted: accepted.collect(),
                 pledges: state.commitments(),
-                seal: Seal { incarnation: identity.incarnation, known: Vec::new() },
+                seal: Seal { incarnation, known: Vec::new() },
             };
             if log.has_gap_from(mark) {
                 promise.accepted_in = None;
@@ -324,7 +335,7 @@ impl Logs {
         let (mut present, mut reasons) = (BTreeSet::new(), Vec::new());
         for log in &self.0 {
             match self.disqualification(log, voters) {
-                None => drop(present.insert(log.identity.node)),
+                None => present.extend(log.node()),
                 Some(why) => reasons.push(format!("; {} does not count because {why}", log.name)),
             }
         }
@@ -339,7 +350,9 @@ impl Logs {
 
     /// Returns the reason why a log does not count towards a majority of `voters`, if any.
     fn disqualification(&self, log: &Log, voters: &[NodeId]) -> Option<&'static str> {
-        let Identity { node, incarnation, .. } = log.identity;
+        let Some(Identity { node, incarnation, .. }) = log.identity else {
+            return Some("its file `identity` is missing or corrupted");
+        };
         let mut states = self.0.iter().map(|other| &other.state);
         if !voters.contains(&node) {
             Some("its node is not a voting member")
@@ -366,7 +379,7 @@ mod tests {
     const THREE: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
     fn log(node: u16, records: impl IntoIterator<Item = Record>) -> Log {
-        let identity = Identity::new("room", NodeId(node), Incarnation(1));
+        let identity = Some(Identity::new("room", NodeId(node), Incarnation(1)));
         Log {
             name: format!("s{node}"),
             identity,
@@ -416,10 +429,10 @@ mod tests {
             logs.decided(Slot(1), None).expect("whole").into_iter().flatten().cloned().collect();
         assert_eq!(all, (1..6).map(command).collect::<Vec<_>>());
         let refusal =
-            |logs| Logs(logs).decided(Slot(0), Some(Slot(0))).expect_err("a gap").to_string();
-        let why = refusal(vec![behind(), witness(4)]);
+            |logs, omits| Logs(logs).decided(Slot(0), omits).expect_err("a gap").to_string();
+        let why = refusal(vec![behind(), witness(4)], None);
         assert!(why.contains("slots 3..4 were decided") && why.contains("omit s1"), "{why}");
-        let why = refusal(vec![witness(4)]);
+        let why = refusal(vec![witness(4)], Some(Slot(0)));
         assert!(why.contains("slots 0..4 were decided") && !why.contains("omit"), "{why}");
     }
 
@@ -494,6 +507,7 @@ mod tests {
         let cases = [
             (vec![], log(0, [voted()]), "is not a majority"),
             (vec![], log(3, [voted()]), "its node is not a voting member"),
+            (vec![], Log { identity: None, ..log(1, [voted()]) }, "is missing or corrupted"),
             (vec![], log(1, []), "it contains no votes"),
             (vec![], corrupted(1, vec![voted()], 0, vec![]), "its write-ahead log is corrupted"),
             (
@@ -530,7 +544,7 @@ mod tests {
             Logs::of_one_cluster(vec![own, other]).err().map(|error| error.to_string())
         };
         let store = |cluster, incarnation, records: Vec<Record>| Log {
-            identity: Identity::new(cluster, NodeId(1), Incarnation(incarnation)),
+            identity: Some(Identity::new(cluster, NodeId(1), Incarnation(incarnation))),
             ..log(1, records)
         };
         let other_command = Record::Learned { first: Slot(0), commands: vec![command(7)] };

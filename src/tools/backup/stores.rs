@@ -5,7 +5,7 @@
 //! Damaged entries of that snapshot's archive come from the other stores. If those lack one too,
 //! the next older snapshot is tried, and finally the empty state, in case the logs are untrimmed.
 //! Failing that, the backup has the whole state, but only the history after the lost entries.
-//! As a last resort, it omits the decided commands that are corrupted in every log.
+//! As a last resort, it omits the decided commands that no log has.
 
 use std::cmp::Reverse;
 use std::io;
@@ -16,15 +16,15 @@ use std::sync::Arc;
 use super::combined::CombinedArchive;
 use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
-use super::logs::{Log, Logs, Loss};
+use super::leftovers;
+use super::logs::{Log, Logs, Loss, different_clusters};
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
-use crate::cluster::{Cluster, Service, describe_mismatch};
+use crate::cluster::{Cluster, NAME_DEFAULT, Service, describe_mismatch};
 use crate::node::snapshot_codec::{Encoder, decode_head};
 use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
-use crate::rsm::repair::Repairer;
 use crate::rsm::{
     ArchiveError, ArchiveStore, Executor, Extent, Snapshot, SnapshotStore, StateMachine,
 };
@@ -32,7 +32,9 @@ use crate::server::now_ms;
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
-use crate::storage::wal::{self, Contents, Damage, ReadableLog};
+use crate::storage::disk::blocks::is_unreadable;
+use crate::storage::wal::cluster_id::StoredId;
+use crate::storage::wal::{self, Contents};
 use crate::text;
 
 const LOG_TARGET: &str = "indelible::backup::stores";
@@ -48,21 +50,21 @@ const RANGES_MAX: usize = 20;
 #[derive(Debug)]
 pub struct Stores {
     logs: Logs,
+    /// The identity of the cluster. It is assumed if all stores have lost it.
+    cluster: String,
     /// The intact snapshots, newest first, each with the path and the archive of its store.
     snapshots: Vec<(PathBuf, StoredFiles)>,
-    /// The first I/O error from reading an archive.
+    /// The first error from reading an archive that does not show damage, such as a permission.
     read_error: Option<wal::Error>,
     /// The initial members of the cluster, if they are known.
     first_voters: Option<Vec<NodeId>>,
     /// The stores, whose locks keep nodes from starting.
-    contents: Vec<ReadableLog>,
-    /// The folder of each store, and the fingerprint of its files.
-    folders: Vec<(PathBuf, u32)>,
+    contents: Vec<Contents>,
     /// Whether the backup leaves out hidden text and deleted topics.
     erases: bool,
     /// Whether a backup is written although it may lack acknowledged writes.
     accepts_loss: bool,
-    /// The slot from which corrupted commands may be omitted, once nothing else has worked.
+    /// The slot from which lost commands may be omitted, once nothing else has worked.
     omits_from: Option<Slot>,
 }
 
@@ -82,6 +84,8 @@ pub struct Recovered {
     /// old copies of their logs, or have all lost decided slots or a part of the history.
     pub incomplete: Option<String>,
     pub(crate) erased: Erased,
+    /// The decided slots whose commands are lost, ascending.
+    omitted: Vec<Slot>,
 }
 
 /// The reason why no backup can be made from the stores.
@@ -94,7 +98,7 @@ pub enum StoresError {
     /// A store is in use, or cannot be read.
     #[error(transparent)]
     Store(wal::Error),
-    /// A store cannot be read at all, for example because the file `identity` is corrupted.
+    /// A store cannot be read at all, because nothing shows which of its records are its own.
     #[error("{}: the store is corrupted: {what}. Retry without this store", path.display())]
     Damaged {
         /// The path of the store.
@@ -170,36 +174,37 @@ impl Stores {
     /// Reads the stores in these folders, which may be read-only. A corrupted log is used as far as
     /// it is intact. If its node cannot start from it, the store does not count toward a majority.
     ///
+    /// If all stores have lost their file `identity`, they are assumed to belong to a chat cluster
+    /// with the default name, unless you call [`of_cluster`](Stores::of_cluster).
+    ///
     /// # Errors
     ///
-    /// If a store is missing, in use or cannot be identified, or if the stores' clusters differ.
+    /// If a store is missing or in use, or if the stores' clusters differ.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
         let mut stores = Vec::new();
-        let mut locks = Vec::new();
-        let mut folders = Vec::new();
-        for path in paths.iter().map(AsRef::as_ref) {
-            let contents = ReadableLog::read(path)?;
-            let identity = contents.identity.clone();
-            let archive = ReadOnlyArchive::open_damaged(path, identity.fingerprint());
-            folders.push((path.to_owned(), identity.fingerprint()));
-            let name = path.display().to_string();
-            if let Some(damage @ Damage::Fatal { .. }) = &contents.damage {
+        let mut all = Vec::new();
+        for path in paths {
+            let contents = Contents::read_any(path.as_ref())?;
+            let name = contents.path().display().to_string();
+            let is_fatal = contents.may_lack_votes();
+            if is_fatal && let Some(damage) = contents.condition().describe_damage() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "using only the intact records of {name}, whose log is corrupted: {}",
-                    damage.describe()
+                    "using only the intact records of {name}, which is corrupted: {damage}"
                 );
             }
-            let loss = contents.damage.as_ref().map(|damage| Loss {
-                below: contents.lost_below(),
-                is_fatal: matches!(damage, Damage::Fatal { .. }),
-            });
+            // A repair brings back the commands of a gap, but not its votes.
+            let has_loss =
+                is_fatal || contents.recovery().lost > 0 || contents.recovery().is_salvaged;
+            let loss = has_loss.then(|| Loss { below: contents.lost_below(), is_fatal });
+            let identity = contents.identity().cloned();
             let log = Log { name, identity, state: contents.state(), loss };
-            stores.push((log, archive));
-            locks.push(contents);
+            stores.push((log, open_archive(&contents)));
+            all.push(contents);
         }
-        let first_voters = paths.iter().find_map(|path| Contents::first_members(path.as_ref()));
-        Ok(Stores { contents: locks, folders, ..Stores::new(stores, first_voters)? })
+        let stores = Stores::new(stores, all.iter().find_map(Contents::first_members))?;
+        check_cluster_ids(&all)?;
+        Ok(Stores { contents: all, ..stores })
     }
 
     /// Combines the logs and the archives of stores.
@@ -213,12 +218,12 @@ impl Stores {
         let snapshots = newest_first(paths.zip(archives).collect(), &mut read_error);
         let logs = Logs::of_one_cluster(logs)?;
         Ok(Stores {
+            cluster: logs.cluster().unwrap_or(NAME_DEFAULT).to_owned(),
             logs,
             snapshots,
             read_error,
             first_voters,
             contents: Vec::new(),
-            folders: Vec::new(),
             erases: false,
             accepts_loss: true,
             omits_from: None,
@@ -237,10 +242,17 @@ impl Stores {
         Stores { accepts_loss, ..self }
     }
 
-    /// Returns the incarnation of each store, in the order of the folders.
+    /// The content of each store, in the order of the folders.
     #[cfg(feature = "cli")]
-    pub(crate) fn incarnations(&self) -> impl Iterator<Item = crate::paxos::Incarnation> {
-        self.contents.iter().map(|contents| contents.identity.incarnation)
+    pub(crate) fn contents(&self) -> &[Contents] {
+        &self.contents
+    }
+
+    /// Sets the identity of the cluster, if all stores have lost it.
+    pub(crate) fn assume(&mut self, cluster: String) {
+        if self.logs.cluster().is_none() {
+            self.cluster = cluster;
+        }
     }
 
     /// Checks that the stores belong to `cluster`. Stores of release 0.1.0 do not record their
@@ -250,7 +262,8 @@ impl Stores {
     ///
     /// If the cluster has another name or another service.
     pub fn of_cluster(mut self, cluster: &Cluster) -> Result<Stores, StoresError> {
-        let (found, given) = (self.logs.cluster(), cluster.identity());
+        self.assume(cluster.identity());
+        let (found, given) = (self.cluster.as_str(), cluster.identity());
         if found != given {
             let mismatch = describe_mismatch(found, &given);
             let line = format!("the stores belong to cluster {mismatch}");
@@ -263,25 +276,25 @@ impl Stores {
     /// The name of the cluster.
     #[must_use]
     pub fn name(&self) -> &str {
-        table::split(self.logs.cluster()).0
+        table::split(&self.cluster).0
     }
 
     /// The service in the cluster file. A custom service is reported as chat.
     #[must_use]
     pub fn service(&self) -> Service {
-        Service::of_identity(self.logs.cluster())
+        Service::of_identity(&self.cluster)
     }
 
     /// The name of the service that any of the stores records. The empty name counts last, because
     /// the service may have got its name after a store was last used.
     fn recorded_service(&self) -> Option<&str> {
-        let names = self.contents.iter().filter_map(|contents| contents.service.as_deref());
+        let names = self.contents.iter().filter_map(Contents::service);
         names.min_by_key(|name| name.is_empty())
     }
 
     /// Looks up the stores' service among the built-in services.
     pub(crate) fn spec(&self) -> Result<&'static ServiceSpec, StoresError> {
-        table::of_store(self.logs.cluster(), self.recorded_service()).map_err(|unknown| {
+        table::of_store(&self.cluster, self.recorded_service()).map_err(|unknown| {
             StoresError::Mismatch(format!(
                 "{unknown}. Create the backup with the binary that implements that service; see \
                  docs/service.md"
@@ -301,8 +314,9 @@ impl Stores {
     ///
     /// # Errors
     ///
-    /// If the stores record another service or were emptied, if decided slots are missing, if the
-    /// service cannot read the snapshot, or if the file cannot be written. No file is left behind.
+    /// If the stores record another service or were emptied, if neither a usable snapshot nor the
+    /// start of the log is left, if the service cannot read the snapshot, or if the file cannot be
+    /// written. No file is left behind.
     pub fn back_up<M: StateMachine>(
         mut self,
         machine: impl Fn() -> M,
@@ -310,7 +324,13 @@ impl Stores {
     ) -> Result<Recovered, StoresError> {
         let mut file = Writer::create(target)?.erasing(self.erases);
         let service = self.service_of_backup(machine().service())?.to_owned();
-        let (mut executor, recovered) = self.recover(machine)?;
+        let (mut executor, mut recovered) = self.recover_what_is_left(&machine)?;
+        if let Some(why) = &mut recovered.incomplete {
+            let histories = self.contents.iter();
+            let histories =
+                histories.filter_map(|it| Some((it.path(), open_archive(it).ok()?.files()?)));
+            *why += &leftovers::describe(histories, &recovered.omitted, executor.applied());
+        }
         // Only a majority proves that a cluster has decided nothing.
         if executor.applied() == Slot(0) && recovered.incomplete.is_some() {
             let line = "the stores contain no commands; they may be corrupted, or have been \
@@ -345,37 +365,52 @@ impl Stores {
         Ok(Recovered { bytes: file.finish()?, erased, ..recovered })
     }
 
-    /// Returns the state and the archive for the backup.
+    fn newest_snapshot(&self) -> Slot {
+        self.snapshots.first().map(|(_, files)| first_slot(files)).unwrap_or_default()
+    }
+
+    /// Like [`recover`](Stores::recover), but omits lost commands if nothing else works.
+    fn recover_what_is_left<M: StateMachine>(
+        &mut self,
+        machine: &impl Fn() -> M,
+    ) -> Result<(Executor<M>, Recovered), StoresError> {
+        let newest = self.newest_snapshot();
+        let gap = match self.recover(machine) {
+            Err(gap @ StoresError::Gap { .. }) => gap,
+            result => return result,
+        };
+        // A state that lacks commands is worse than a snapshot that has them and lacks history.
+        for omits_from in [newest, Slot(0)] {
+            self.omits_from = Some(omits_from);
+            // A replay moves the end of its archive, so each attempt needs fresh views.
+            let archives = self.contents.iter().map(|it| (it.path().to_owned(), open_archive(it)));
+            self.snapshots = newest_first(archives.collect(), &mut self.read_error);
+            match self.recover(machine) {
+                Err(StoresError::Gap { .. }) => (),
+                result => return result,
+            }
+        }
+        Err(gap)
+    }
+
+    /// Returns the state and the archive from the newest snapshot that is usable.
     pub(crate) fn recover<M: StateMachine>(
         &mut self,
         machine: impl Fn() -> M,
     ) -> Result<(Executor<M>, Recovered), StoresError> {
-        match self.recover_from_newest(&machine) {
-            Err(StoresError::Gap { .. }) if self.logs.has_loss() => (),
-            result => return result,
-        }
-        // A replay moves the end of its archive, so the second attempt needs fresh views.
-        let open = |(path, fingerprint): &(PathBuf, u32)| {
-            (path.clone(), ReadOnlyArchive::open_damaged(path, *fingerprint))
-        };
-        self.snapshots =
-            newest_first(self.folders.iter().map(open).collect(), &mut self.read_error);
-        // A state that lacks commands is worse than a snapshot that has them and lacks history.
-        let newest = self.snapshots.first().map(|(_, files)| files.snapshots[0].0);
-        self.omits_from = Some(newest.unwrap_or_default());
-        self.recover_from_newest(&machine)
-    }
-
-    /// Returns the state and the archive from the newest snapshot that is usable.
-    fn recover_from_newest<M: StateMachine>(
-        &mut self,
-        machine: &impl Fn() -> M,
-    ) -> Result<(Executor<M>, Recovered), StoresError> {
         let mut first_gap = None;
+        let newest = self.newest_snapshot();
         // The default is the empty state.
         let snapshots = std::mem::take(&mut self.snapshots).into_iter().chain([Default::default()]);
         for (store, files) in snapshots {
             match self.recover_from(files, machine(), Extent::default()) {
+                // The logs end before a newer snapshot, whose state may be saved without history.
+                Ok(older) if older.0.applied() < newest => {
+                    let newer = self.recover_after_loss(machine);
+                    return Ok(newer
+                        .filter(|it| it.0.applied() > older.0.applied())
+                        .unwrap_or(older));
+                }
                 Ok(recovered) => return Ok(recovered),
                 // The store of an earlier snapshot may have spilled the missing slots.
                 Err(Failed::Final(gap @ StoresError::Gap { .. })) => {
@@ -396,30 +431,31 @@ impl Stores {
         self.recover_after_loss(machine).ok_or(gap)
     }
 
-    /// Returns the state with the longest history that has no lost entry, if the service allows
-    /// cuts. [`recover`](Stores::recover) has logged why a store or a snapshot is of no use.
+    /// Returns the newest state with the longest history that has no lost entry, if the service
+    /// allows cuts. [`recover`](Stores::recover) has logged why a store or a snapshot is of no use.
     fn recover_after_loss<M: StateMachine>(
         &self,
         machine: impl Fn() -> M,
     ) -> Option<(Executor<M>, Recovered)> {
         machine().check_cut().ok()?;
         // A replay moves the end of its archive, so each one needs a fresh view of the files.
-        let open = |(path, fingerprint): &(PathBuf, u32)| {
-            ReadOnlyArchive::open_damaged(path, *fingerprint).ok()
-        };
-        let stores: Arc<[_]> = self.folders.iter().filter_map(|it| open(it)?.files()).collect();
+        let open = |store| open_archive(store).ok();
+        let stores: Arc<[_]> = self.contents.iter().filter_map(open).collect();
         let mut candidates = Vec::new();
-        for folder in &self.folders {
+        for folder in &self.contents {
             for (slot, bytes) in open(folder).and_then(|it| it.stored().ok()).unwrap_or_default() {
                 let Ok(Some((head, _))) = decode_head(&bytes) else { continue };
                 let stores = Arc::clone(&stores);
-                let mut archive = CombinedArchive { own: open(folder)?, base: head.base(), stores };
+                let (base, named) = (head.base(), head.archive);
+                let mut archive = CombinedArchive { own: open(folder)?, base, named, stores };
                 archive.set_hash_switch(head.hash_switch());
                 archive.skip_lost(head.archive);
                 candidates.push((archive, slot, bytes));
             }
         }
-        candidates.sort_by_key(|(archive, slot, _)| (archive.base.end, Reverse(*slot)));
+        let reach = |snapshot: Slot| Reverse(snapshot.max(self.logs.mark()));
+        candidates
+            .sort_by_key(|(archive, slot, _)| (reach(*slot), archive.base.end, Reverse(*slot)));
         candidates.into_iter().find_map(|(archive, slot, bytes)| {
             let lost = archive.base;
             let snapshots = vec![(slot, bytes)];
@@ -472,7 +508,11 @@ impl Stores {
         for command in &adopted {
             apply(&mut executor, command, lost, &omitted)?;
         }
-        executor.cut_lost(lost);
+        let is_all_lost = executor.archive().extent() == lost
+            && executor.retention().base().entries < lost.entries;
+        let histories = self.contents.iter().filter_map(|it| open_archive(it).ok()?.files());
+        let kept = is_all_lost.then(|| leftovers::keep_newest_entry(&mut executor, histories));
+        executor.cut_lost(kept.flatten().unwrap_or(lost));
         // An accepted reconfiguration may be decided, and the new members may have decided more.
         let next_members = adopted.last().and_then(Command::members);
         let mut incomplete = self
@@ -490,7 +530,8 @@ impl Stores {
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
             let slots = describe_slots(&omitted);
             incomplete = Some(format!(
-                "no store has an intact copy of the decided {slots}, which the backup omits{more}"
+                "no write-ahead log has an intact copy of the decided {slots}, which the backup \
+                 omits{more}"
             ));
         }
         if has_loss {
@@ -508,7 +549,9 @@ impl Stores {
         let entries = executor.archive().extent().entries - executor.retention().base().entries;
         let accepted = adopted.len() as u64;
         let erased = Erased::default();
-        Ok((executor, Recovered { decided, accepted, entries, bytes: 0, incomplete, erased }))
+        let recovered =
+            Recovered { decided, accepted, entries, bytes: 0, incomplete, erased, omitted };
+        Ok((executor, recovered))
     }
 
     /// Returns the service name for the backup's header. `machine` is the state machine's name.
@@ -518,7 +561,7 @@ impl Stores {
             let line = format!("the stores belong to the service {name:?}, not to {machine:?}");
             return Err(StoresError::Mismatch(line));
         }
-        let (_, listed) = table::split(self.logs.cluster());
+        let (_, listed) = table::split(&self.cluster);
         Ok(custom_service(listed, name).unwrap_or(listed.name))
     }
 
@@ -540,13 +583,42 @@ impl Stores {
     }
 }
 
+fn open_archive(store: &Contents) -> Result<ReadOnlyArchive, ArchiveError> {
+    match store.fingerprint() {
+        Some(fingerprint) => ReadOnlyArchive::open_damaged(store.path(), fingerprint),
+        None => Ok(ReadOnlyArchive::open_unidentified(store.path())),
+    }
+}
+
+/// Refuses a store without an identity whose cluster ID differs from that of another store.
+fn check_cluster_ids(stores: &[Contents]) -> Result<(), StoresError> {
+    let id = |it: &Contents| StoredId::read(it.path(), it.incarnation()?).ok()?.id.settled();
+    for store in stores.iter().filter(|store| store.identity().is_none()) {
+        for other in stores {
+            if let Some((own, theirs)) = id(store).zip(id(other))
+                && own != theirs
+            {
+                let [one, other] = [store, other].map(|it| it.path().display().to_string());
+                let evidence = format!("their cluster IDs are {own} and {theirs}");
+                return Err(different_clusters(&one, &other, &evidence));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The slot at which a replay from these files begins.
+fn first_slot(files: &StoredFiles) -> Slot {
+    files.snapshots.first().map(|(slot, _)| *slot).unwrap_or_default()
+}
+
 /// The number of a configuration; `None` stands for the initial members.
 fn configuration(members: Option<&Members>) -> u32 {
     members.map_or(0, |members| members.number)
 }
 
 /// Returns `slot 1` or `slots 1, 3-5`, for slots in ascending order.
-fn describe_slots(slots: &[Slot]) -> String {
+pub(super) fn describe_slots(slots: &[Slot]) -> String {
     let range = |run: &[Slot]| text::inclusive(run[0].0..run[0].0 + run.len() as u64);
     let mut ranges = Vec::from_iter(slots.chunk_by(|one, next| one.next() == *next).map(range));
     if ranges.len() > RANGES_MAX {
@@ -584,30 +656,37 @@ fn newest_first(
     archives: Vec<(PathBuf, Result<ReadOnlyArchive, ArchiveError>)>,
     read_error: &mut Option<wal::Error>,
 ) -> Vec<(PathBuf, StoredFiles)> {
-    let files = archives.iter().filter_map(|(_, archive)| archive.as_ref().ok()?.files());
-    let files: Arc<[Repairer]> = files.collect();
+    let all = archives.iter().filter_map(|(_, archive)| archive.as_ref().ok().cloned());
+    let all: Arc<[ReadOnlyArchive]> = all.collect();
     let mut snapshots = Vec::new();
     for (store, archive) in archives {
-        match archive.and_then(|archive| snapshots_in(&archive, &files)) {
+        match archive.and_then(|archive| snapshots_in(&archive, &all)) {
             Ok(found) => snapshots.extend(found.into_iter().map(|files| (store.clone(), files))),
             Err(error) => skip(&store, &error, read_error),
         }
     }
-    snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
+    snapshots.sort_by_key(|(_, files)| Reverse(first_slot(files)));
     snapshots
 }
 
-/// Returns each intact snapshot of a store with the archive, which all `stores` can complete.
+/// Returns each intact snapshot of a store with the archive, which all `stores` can complete. A
+/// spilled log that begins at slot 0 counts as the oldest snapshot.
 fn snapshots_in(
     archive: &ReadOnlyArchive,
-    stores: &Arc<[Repairer]>,
+    stores: &Arc<[ReadOnlyArchive]>,
 ) -> Result<Vec<StoredFiles>, ArchiveError> {
+    let files = |(base, named), snapshots| {
+        let (own, stores) = (archive.clone(), Arc::clone(stores));
+        let archive = Box::new(CombinedArchive { own, base, named, stores });
+        StoredFiles { archive, snapshots, pace: Pace::NEVER }
+    };
     let mut found = Vec::new();
     for (slot, bytes) in archive.stored()? {
-        let base = decode_head(&bytes)?.map(|(head, _)| head.base()).unwrap_or_default();
-        let archive = CombinedArchive { own: archive.clone(), base, stores: Arc::clone(stores) };
-        let snapshots = vec![(slot, bytes)];
-        found.push(StoredFiles { archive: Box::new(archive), snapshots, pace: Pace::NEVER });
+        let extents = decode_head(&bytes)?.map(|(head, _)| (head.base(), head.archive));
+        found.push(files(extents.unwrap_or_default(), vec![(slot, bytes)]));
+    }
+    if archive.read_spilled(Slot(0)).is_ok_and(|commands| !commands.is_empty()) {
+        found.push(files(Default::default(), Vec::new()));
     }
     Ok(found)
 }
@@ -644,12 +723,14 @@ fn copy(
     Ok(())
 }
 
-/// Logs that a snapshot or its archive is skipped, and saves the first I/O error.
+/// Logs that a snapshot or its archive is skipped, and saves the first error that is no damage.
 fn skip(store: &Path, error: &ArchiveError, read_error: &mut Option<wal::Error>) {
     let (path, what) = match error {
         ArchiveError::Io { path, source } => {
-            let error = io::Error::new(source.kind(), source.to_string());
-            read_error.get_or_insert(wal::Error::Io { path: path.clone(), error });
+            if !is_unreadable(source) {
+                let error = io::Error::new(source.kind(), source.to_string());
+                read_error.get_or_insert(wal::Error::Io { path: path.clone(), error });
+            }
             (path, source.to_string())
         }
         ArchiveError::Damaged { path, what } => (path, what.clone()),
@@ -661,5 +742,7 @@ fn skip(store: &Path, error: &ArchiveError, read_error: &mut Option<wal::Error>)
     );
 }
 
+#[cfg(test)]
+mod random_damage;
 #[cfg(test)]
 mod tests;

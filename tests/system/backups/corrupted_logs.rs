@@ -75,7 +75,9 @@ async fn all_refuse(flags: &[&str]) -> Result<(), Failed> {
         let output = cluster.offline(&format!("inspect node-0 {flag}")).run()?;
         let out = output.fails(DISK, "the store is corrupted")?.out;
         let printed = [0, 2, 5, 12].map(|number| out.contains(&message(number)));
-        assert_eq!(printed, [true, false, true, true], "{flag}: {out}");
+        // The log does not show which commands after the gap were applied.
+        let lists_log = flag != "--entries";
+        assert_eq!(printed, [true, false, lists_log, lists_log], "{flag}: {out}");
     }
     let summary = cluster.offline("inspect node-0").run()?.prints(DISK, "\ncorrupted  ")?;
     assert!(summary.out.contains("\nhole  "), "{summary:?}");
@@ -97,8 +99,8 @@ async fn one_refuses() -> Result<(), Failed> {
     let stores = ALL.map(|node| cluster.store(node));
     flip_bit(&stores[1], &message(5))?;
     let audit = cluster.offline("audit node-0 node-1 node-2").run()?;
-    audit.prints(0, "node-1: the log is corrupted: no promise or undecided vote is lost")?;
-    cluster.offline("inspect --entries node-1").run()?.prints(0, &message(MESSAGES - 1))?;
+    audit.prints(DISK, "node-1: the log is corrupted: no promise or undecided vote is lost")?;
+    cluster.offline("inspect --entries node-1").run()?.prints(DISK, &message(0))?;
 
     zero_block(&stores[2], &message(MESSAGES - 1))?;
     backup(&stores[1..], &[])?.0.fails(USAGE, "only 1 of 3 voting members")?;
@@ -119,7 +121,9 @@ async fn no_copy() -> Result<(), Failed> {
     let (_, log) = cluster.wait_for_exit(NodeId(0)).await?;
     assert!(log.contains("backup --from-store STORE --accept-loss"), "{log}");
 
-    backup(&stores, &[])?.0.fails(USAGE, "no store has an intact copy of the decided slot")?;
+    backup(&stores, &[])?
+        .0
+        .fails(USAGE, "no write-ahead log has an intact copy of the decided slot")?;
     let (output, saved) = backup(&stores, &["--accept-loss"])?;
     let err = output.fails(0, "")?.err;
     let lost = Vec::from_iter(lines.extract_if(.., |line| !saved.contains(line)));

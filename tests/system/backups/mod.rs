@@ -27,6 +27,7 @@ use crate::support::{
 
 mod corrupted_logs;
 mod from_stores;
+mod lost_identity;
 mod pipes;
 mod read_only;
 mod rotation;
@@ -53,6 +54,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     ];
     tests.extend(from_stores::tests());
     tests.extend(corrupted_logs::tests());
+    tests.extend(lost_identity::tests());
     tests
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::cli::common::table::table;
 use crate::paxos::{Digest, Slot};
 use crate::rsm::Extent;
-use crate::storage::wal::Damage;
+use crate::storage::wal::Contents;
 use crate::text::terminal::harmless;
 use crate::tools::audit::{Exhibit, FULLY_PROVED, Invariant, Proof, Refuted, StoreLog};
 
@@ -19,7 +19,7 @@ pub(super) struct Row {
     decided: Slot,
     trimmed: Slot,
     replayed: Option<AppliedState>,
-    /// The effect of the corruption in the log, if there is any.
+    /// The effect of unrepaired corruption, if there is any.
     corrupted: Option<String>,
     /// Whether the log may lack any record, so that its node cannot start.
     is_incomplete: bool,
@@ -34,7 +34,7 @@ struct AppliedState {
 
 impl Row {
     /// Creates the row from a store's log, without the applied state.
-    pub(super) fn of(log: &StoreLog<'_>, damage: Option<&Damage>) -> Row {
+    pub(super) fn of(log: &StoreLog<'_>, store: &Contents) -> Row {
         let state = log.state();
         Row {
             store: log.name().to_owned(),
@@ -45,8 +45,8 @@ impl Row {
             decided: state.mark(),
             trimmed: state.trimmed(),
             replayed: None,
-            corrupted: damage.map(Damage::describe),
-            is_incomplete: matches!(damage, Some(Damage::Fatal { .. })),
+            corrupted: store.condition().describe_damage(),
+            is_incomplete: store.may_lack_votes(),
         }
     }
 

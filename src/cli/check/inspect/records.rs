@@ -1,19 +1,16 @@
 //! `indelible inspect --records`: prints the write-ahead log, in the notation of the replays.
 
 use std::io::{self, Write};
-use std::path::Path;
 
 use serde::Serialize;
 
-use super::service_of;
+use super::{InspectArgs, cluster_of};
 use crate::apps::replay::{show, texts};
-use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::exit::Failure;
 use crate::cli::common::paths;
-use crate::node;
 use crate::paxos::{Ballot, Command, Record, Slot};
 use crate::services::table::ServiceSpec;
-use crate::storage::wal::dump::{Commit, LogDump};
-use crate::storage::wal::{self, Damage};
+use crate::storage::wal::Commit;
 
 /// One line of the output: a record, or one slot of a record that holds commands.
 #[derive(Default, Serialize)]
@@ -44,25 +41,13 @@ struct Line {
 const GAP: &str = "-- corrupted or missing commits";
 
 /// Prints the intact commits of a store's log, and then fails if the log is damaged.
-pub(super) fn run(store: &Path, json: bool) -> Result<(), Failure> {
-    let unreadable = |error| paths::unreadable_store(store, node::Error::Log(error));
-    let dump = LogDump::read(store).map_err(unreadable)?;
-    let service = service_of(store, &dump.identity, dump.service.as_deref())?;
+pub(super) fn run(args: &InspectArgs) -> Result<(), Failure> {
+    let store = paths::read_log(&args.store)?;
+    let (_, service) = cluster_of(&store, &args.cluster)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let printed = print(&mut out, &dump.commits, service, json);
+    let printed = print(&mut out, &store.commits(), service, args.json);
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
-    match dump.damage {
-        None => Ok(()),
-        Some(Damage::Fatal { path, what }) => Err(unreadable(wal::Error::Damaged { path, what })),
-        Some(Damage::Repairable) => {
-            let line = format!(
-                "{}: the write-ahead log is corrupted, but any lost slots are already decided. \
-                 When the node starts, it fetches these slots from its peers",
-                store.display()
-            );
-            Err(Failure::new(Status::Disk, line))
-        }
-    }
+    paths::check_condition(&store)
 }
 
 fn print(

@@ -16,7 +16,7 @@ use crate::wire::codec;
 
 /// An application's own service, which counts and archives its commands.
 #[derive(Default)]
-struct Counter(u8);
+pub(super) struct Counter(u8);
 
 impl StateMachine for Counter {
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
@@ -42,7 +42,7 @@ impl StateMachine for Counter {
 const SWITCH_SLOT: u64 = 12;
 
 /// The command of a slot. Its time is 1000 ms after the slot's number.
-fn request(slot: u64) -> Command {
+pub(super) fn request(slot: u64) -> Command {
     let Command::Request(request) = command(slot + 1) else { unreachable!("a request") };
     let body = Bytes::from(format!("command {slot}"));
     let request = Request { time_ms: 1000 + slot, body, ..request };
@@ -60,7 +60,7 @@ fn executed(below: u64) -> Executor<Counter> {
     executor
 }
 
-fn config(node: u16) -> Config {
+pub(super) fn config(node: u16) -> Config {
     Config::new(NodeId(node), Incarnation(1), 3, Timing::from_election(400))
 }
 
@@ -205,6 +205,44 @@ fn backup_fails_without_the_newest_entry() {
     let store = store.write(folder.path());
     damage(&store, 4);
     assert!(matches!(back_up(&[&store]), Err(StoresError::Gap { .. })));
+}
+
+/// Fails if the newest entry is lost together with a different entry of its file.
+#[test]
+fn the_newest_entry_is_saved_from_a_corrupted_file() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = Content { decided: 3..5, snapshot: Some(5), ..Content::default() };
+    let store = store.write(folder.path());
+    damage(&store, 1);
+    let (recovered, header) = back_up(&[&store]).expect("a backup");
+    assert_eq!((recovered.entries, header.snapshot.machine), (1, state_at(5).machine));
+    assert!(recovered.incomplete.is_some_and(|why| why.contains("no history before slot 4")));
+}
+
+/// The history continues after the snapshot, with the entry of a command that no log has. Fails if
+/// the replay takes that history for its own, or if the warning hides that the entry exists.
+#[test]
+fn an_omitted_slot_after_a_snapshot_is_found_in_the_history() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let behind = Content { decided: 3..6, snapshot: Some(5), ..Content::default() };
+    let ahead = Content { node: 1, decided: 7..10, ..Content::default() };
+    let [behind, ahead] = [behind, ahead].map(|content| content.write(folder.path()));
+    let mut shelf = Storage::open(&behind).expect("opens").shelf;
+    shelf.append(&executed(11).archive().page(Slot(5), usize::MAX)).expect("written");
+    let (recovered, _) = back_up(&[&behind, &ahead]).expect("a backup");
+    assert_eq!((recovered.decided, recovered.entries), (Slot(10), 9));
+    let why = recovered.incomplete.expect("a slot is missing");
+    assert!(why.contains("s0/archive still has the entries of slots 6, 10,"), "{why}");
+}
+
+/// Fails if a log that was spilled before the first snapshot counts as lost.
+#[test]
+fn a_spilled_log_replaces_the_first_snapshot() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = Content { decided: 3..6, ..Content::default() }.write(folder.path());
+    let mut shelf = Storage::open(&store).expect("opens").shelf;
+    shelf.spill(Slot(0), &[0, 1, 2].map(request), Slot(0)).expect("written");
+    assert_eq!(back_up(&[&store]).expect("a backup").1.snapshot, state_at(6));
 }
 
 /// Fails if damage in the newest snapshot's archive ends the backup although a log has the same

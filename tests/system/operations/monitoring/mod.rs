@@ -4,6 +4,7 @@ mod alerts;
 mod catch_up;
 mod missing_slots;
 mod prometheus;
+mod repairs;
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -36,6 +37,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(alerts::tests());
     tests.extend(catch_up::tests());
     tests.extend(missing_slots::tests());
+    tests.extend(repairs::tests());
     tests
 }
 
