@@ -3,22 +3,14 @@
 //! A node fsyncs a vote at once, but marks the slot as decided only with a later write. The tables
 //! of `audit` count marked slots, so after a kill they look like a loss. This count includes votes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::Path;
 
 use super::harness::{DemoHarness, WAIT_TIMEOUT};
-use super::{Error, Options, program, proof, refuted};
+use super::proof::{self, Disk};
+use super::{Error, Options, refuted};
 use crate::tools::audit::{FULLY_PROVED, Invariant};
 use crate::tools::load::storm::Acknowledgement;
-
-/// The messages in one store, as lines of the form `SLOT SENDER: text`.
-pub(super) struct Disk {
-    store: String,
-    decided: BTreeSet<String>,
-    /// The decided messages, and those that the store holds only as a vote.
-    pub(super) held: BTreeSet<String>,
-}
 
 /// Whether to print the number of messages on each disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,10 +32,7 @@ pub(super) async fn run(
     let all = cluster.alive();
     cluster.kill_all(&all);
     writeln!(out, "\nFinal check: kill all nodes and read their disks")?;
-    let mut disks = Vec::new();
-    for store in proof::stores(&cluster) {
-        disks.push(Disk::read(program, cluster.folder(), store)?);
-    }
+    let disks = Disk::read_all(&cluster, proof::stores(&cluster))?;
     let acknowledged = BTreeSet::from_iter(acknowledgements.iter().map(Acknowledgement::line));
     if table == Table::Shown {
         print_table(out, &disks, &acknowledged)?;
@@ -69,7 +58,7 @@ pub(super) async fn run(
     let lost = total - found;
     // A mere vote does not count, because a retry may have left one in a different slot.
     let decided = disks.iter().flat_map(|disk| &disk.decided);
-    let duplicated = count_duplicates(decided.chain(&acknowledged));
+    let duplicated = proof::duplicates(decided.chain(&acknowledged)).len();
     writeln!(
         out,
         "\nSummary: {total} acknowledged, {found} found on a majority of the disks, {lost} lost, \
@@ -79,16 +68,6 @@ pub(super) async fn run(
         return Err(refuted("acknowledged messages were lost or duplicated"));
     }
     Ok(())
-}
-
-impl Disk {
-    pub(super) fn read(program: &Path, folder: &Path, store: String) -> Result<Disk, Error> {
-        let inspect = |flag: &str| -> Result<BTreeSet<String>, Error> {
-            let output = program::run(program, folder, ["inspect", &store, flag])?;
-            Ok(output.success("inspect")?.lines().map(str::to_owned).collect())
-        };
-        Ok(Disk { decided: inspect("--entries")?, held: inspect("--held")?, store })
-    }
 }
 
 fn print_table(
@@ -137,13 +116,4 @@ fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Erro
         )?;
     }
     Ok(())
-}
-
-/// Returns the number of messages that appear in more than one slot.
-fn count_duplicates<'l>(lines: impl Iterator<Item = &'l String>) -> usize {
-    let mut slots: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (slot, message) in lines.filter_map(|line| line.split_once(' ')) {
-        slots.entry(message).or_default().insert(slot);
-    }
-    slots.values().filter(|slots| slots.len() > 1).count()
 }

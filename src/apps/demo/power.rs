@@ -8,7 +8,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use super::harness::{DemoHarness, names, print_introduction, replicas, wait_until};
-use super::{Error, Options, final_check, program, refuted};
+use super::{Error, Options, final_check, proof, refuted};
 use crate::apps::master::counted;
 use crate::paxos::{AcceptorState, NodeId};
 use crate::storage::wal::Contents;
@@ -16,6 +16,7 @@ use crate::text;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
 use crate::tools::local::power::{Disks, LostData};
+use crate::tools::stopped_store::Messages;
 use crate::wire::drop::Loss;
 
 const NODES: u16 = 5;
@@ -210,16 +211,12 @@ impl PowerDemo<'_> {
 
     /// Returns the decided and accepted messages in the store of a dead node.
     fn read_store(&self, cluster: &LocalCluster, node: NodeId) -> Result<BTreeSet<String>, Error> {
-        let store = cluster.store(node);
-        let args = ["inspect".as_ref(), store.as_os_str(), "--held".as_ref()];
-        let output = program::run(&self.options.program, cluster.folder(), args)?;
-        if !output.ok {
-            return Err(refuted(format!(
-                "the store of node {} is unreadable after the power failure: {}",
-                node.0, output.err
-            )));
-        }
-        Ok(output.out.lines().map(str::to_owned).collect())
+        Messages::read(&cluster.store(node)).map(|found| proof::lines(found.held)).map_err(|why| {
+            let node = node.0;
+            refuted(format!(
+                "the store of node {node} is unreadable after the power failure: {why}"
+            ))
+        })
     }
 }
 

@@ -9,13 +9,41 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-use super::executed::describe;
-use super::{Error, harness, program};
+use super::{Error, harness, program, refuted};
+use crate::paxos::Slot;
+use crate::services::chat::Message;
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
+use crate::tools::stopped_store::Messages;
 
 /// The file in the run's folder that lists the acknowledged messages for the audit.
 pub(super) const ACKNOWLEDGED: &str = "acknowledged.log";
+
+/// The messages in one store, as lines of the form `SLOT SENDER: text`.
+pub(super) struct Disk {
+    pub(super) store: String,
+    pub(super) decided: BTreeSet<String>,
+    /// The decided messages, and those that the store holds only as a vote.
+    pub(super) held: BTreeSet<String>,
+}
+
+impl Disk {
+    /// Reads these stores in the folder of a stopped cluster.
+    pub(super) fn read_all(
+        cluster: &LocalCluster,
+        stores: Vec<String>,
+    ) -> Result<Vec<Disk>, Error> {
+        let read = |store: String| match Messages::read(&cluster.folder().join(&store)) {
+            Ok(found) => Ok(Disk { store, decided: lines(found.applied), held: lines(found.held) }),
+            Err(why) => Err(refuted(format!("the store {store} is unreadable: {why}"))),
+        };
+        stores.into_iter().map(read).collect()
+    }
+}
+
+pub(super) fn lines(messages: Vec<(Slot, Message)>) -> BTreeSet<String> {
+    messages.iter().map(|(slot, message)| message.printed(*slot)).collect()
+}
 
 /// An audit command and its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,21 +77,17 @@ pub fn prove(
     acknowledged: &[Acknowledgement],
 ) -> Result<Audited, Error> {
     let audited = audit_acknowledged(program, cluster, acknowledged)?;
-    check_duplicates(program, cluster, &stores(cluster))?;
+    check_duplicates(&Disk::read_all(cluster, stores(cluster))?)?;
     Ok(audited)
 }
 
 /// Checks that none of these stores has a generated message twice.
-pub(super) fn check_duplicates(
-    program: &Path,
-    cluster: &LocalCluster,
-    stores: &[String],
-) -> Result<(), Error> {
-    for store in stores {
-        let entries = program::run(program, cluster.folder(), ["inspect", store, "--entries"])?;
-        check_unique(&entries.success("inspect")?).map_err(Error::Refuted)?;
-    }
-    Ok(())
+pub(super) fn check_duplicates(disks: &[Disk]) -> Result<(), Error> {
+    disks.iter().find_map(|disk| duplicates(&disk.decided).pop_first()).map_or(Ok(()), |text| {
+        Err(refuted(format!(
+            "message \"{text}\" was duplicated: it appears in two slots of the same log"
+        )))
+    })
 }
 
 /// Like [`prove`], without the search for duplicates.
@@ -129,26 +153,63 @@ fn check_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that no generated message is in two slots. Lines typed by people are skipped, because
-/// they may repeat.
-fn check_unique(entries: &str) -> Result<(), String> {
-    let mut texts = BTreeSet::new();
+/// Checks that an executed log holds each acknowledged message once, at its slot, and no others.
+///
+/// # Errors
+///
+/// A description of the first difference.
+pub(super) fn check_executed(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), String> {
+    let by_slot: BTreeMap<u64, String> =
+        acknowledged.iter().map(|it| (it.slot, it.line())).collect();
+    let mut executed = log.lines();
+    for line in by_slot.values() {
+        match executed.next() {
+            Some(found) if found == line => (),
+            Some(found) => {
+                return Err(format!(
+                    "expected the acknowledged message {} next in the log, but found {}",
+                    describe(line),
+                    describe(found)
+                ));
+            }
+            None => {
+                return Err(format!(
+                    "message {} was acknowledged but not executed",
+                    describe(line)
+                ));
+            }
+        }
+    }
+    match executed.next() {
+        Some(found) => {
+            Err(format!("message {} was executed but not acknowledged", describe(found)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Formats a log line for an error message: `"2: hello" (slot 57)`.
+fn describe(line: &str) -> String {
+    match line.split_once(' ') {
+        Some((slot, text)) => format!("\"{text}\" (slot {slot})"),
+        None => format!("\"{line}\""),
+    }
+}
+
+/// Returns the generated messages that these lines have in more than one slot. Lines typed by
+/// people are skipped, because they may repeat.
+pub(super) fn duplicates<'l>(lines: impl IntoIterator<Item = &'l String>) -> BTreeSet<&'l str> {
     let is_own = |text: &str| {
         let words = text.split_once(": message ");
         words.is_some_and(|(client, number)| {
             client.parse::<usize>().is_ok() && number.parse::<u64>().is_ok()
         })
     };
-    let said = entries.lines().filter_map(|line| line.split_once(' '));
-    let said = said.filter(|(_, text)| is_own(text));
-    for (_, text) in said {
-        if !texts.insert(text) {
-            return Err(format!(
-                "message \"{text}\" was duplicated: it appears in two slots of the same log"
-            ));
-        }
-    }
-    Ok(())
+    let mut slots = BTreeMap::new();
+    let said = lines.into_iter().filter_map(|line| line.split_once(' '));
+    let again =
+        said.filter(|(slot, text)| is_own(text) && slots.entry(*text).or_insert(*slot) != slot);
+    again.map(|(_, text)| text).collect()
 }
 
 #[cfg(test)]
@@ -167,9 +228,28 @@ mod tests {
         assert!(check_order(&swapped).is_err_and(|why| why.contains("messages are out of order")));
         let shared = [acks[0].clone(), acknowledged(1, 0, 0)];
         assert!(check_order(&shared).is_err_and(|why| why.contains("same log slot")));
-        assert_eq!(check_unique("0 0: message 0\n1 0: message 1\n"), Ok(()));
-        assert_eq!(check_unique("0 ann: hello\n1 ann: hello\n"), Ok(()));
-        let doubled = check_unique("0 0: message 0\n1 0: message 0\n");
-        assert!(doubled.is_err_and(|why| why.contains("two slots")));
+        let count = |lines: [&str; 2]| duplicates(&lines.map(str::to_owned)).len();
+        assert_eq!(count(["0 0: message 0", "1 0: message 1"]), 0);
+        assert_eq!(count(["0 0: message 0", "0 0: message 0"]), 0);
+        assert_eq!(count(["0 ann: hello", "1 ann: hello"]), 0);
+        assert_eq!(count(["0 0: message 0", "1 0: message 0"]), 1);
+    }
+
+    /// Fails if a missing, extra or misplaced line goes unnoticed.
+    #[test]
+    fn an_executed_log_must_equal_the_acknowledgements() {
+        // Acknowledgements need not arrive in the order of the log.
+        let two = [acknowledged(1, 0, 3), acknowledged(0, 0, 0)];
+        let log = "0 0: message 0\n3 1: message 0\n";
+        assert_eq!(check_executed(log, &two), Ok(()));
+        let cases = [
+            ("0 0: message 0\n", "but not executed"),
+            ("0 0: message 0\n2 1: message 0\n", "expected the acknowledged"),
+            ("0 0: message 0\n3 1: message 0\n4 1: message 0\n", "not acknowledged"),
+            ("0 0: message 0\n1 0: message 0\n3 1: message 0\n", "expected the acknowledged"),
+        ];
+        for (log, why) in cases {
+            assert!(check_executed(log, &two).is_err_and(|output| output.contains(why)), "{log}");
+        }
     }
 }

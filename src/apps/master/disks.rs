@@ -7,9 +7,9 @@ use std::path::Path;
 use super::parse::DiskFault;
 use crate::paxos::{NodeId, Slot};
 use crate::services::chat::Message;
-use crate::storage::wal::Contents;
+use crate::tools::local::LocalCluster;
 use crate::tools::local::power::Disks;
-use crate::tools::local::{LocalCluster, process};
+use crate::tools::stopped_store::Messages;
 
 /// The exit status of a node that finds its store corrupted or rolled back.
 const STORE_FAILURE: i32 = 74;
@@ -76,11 +76,12 @@ impl TrackedDisks {
 }
 
 /// Returns the decided and accepted messages in the store of a dead server, as a client prints
-/// them. The error is the reason why `inspect` cannot read the store.
-pub(super) fn read_messages(program: &Path, store: &Path) -> Result<Vec<u8>, String> {
+/// them. The error is the reason why the store cannot be read.
+pub(super) fn read_messages(store: &Path) -> Result<Vec<u8>, String> {
     let mut lines = Vec::new();
-    // `inspect` escapes some bytes, whereas a client prints them all as they are.
-    for (slot, message) in inspect(program, store, "--held")? {
+    let messages =
+        Messages::read(store).map_err(|why| format!("the store is unreadable: {why}"))?;
+    for (slot, message) in messages.held {
         lines.extend(message.line(slot));
         lines.push(b'\n');
     }
@@ -106,18 +107,7 @@ impl DecidedLog {
 }
 
 /// Returns the decided slots in the store of a dead server, unless the store is unreadable.
-pub(super) fn read_decided(program: &Path, store: &Path) -> Option<DecidedLog> {
-    let end = Contents::read(store).ok()?.state().known();
-    let messages = inspect(program, store, "--entries").ok()?.into_iter().collect();
-    Some(DecidedLog { messages, end })
-}
-
-fn inspect(program: &Path, store: &Path, flag: &str) -> Result<Vec<(Slot, Message)>, String> {
-    let output = process::command(program).arg("inspect").arg(store).arg(flag).output();
-    let output = output.map_err(|error| format!("cannot run `inspect`: {error}"))?;
-    if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("the store is unreadable: {}", why.trim()));
-    }
-    Ok(output.stdout.split(|byte| *byte == b'\n').filter_map(Message::read).collect())
+pub(super) fn read_decided(store: &Path) -> Option<DecidedLog> {
+    let Messages { applied, known, .. } = Messages::read(store).ok()?;
+    Some(DecidedLog { messages: applied.into_iter().collect(), end: known })
 }

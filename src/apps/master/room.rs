@@ -16,7 +16,6 @@ mod settle;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,8 +89,6 @@ pub(super) struct Room {
     disks: Option<TrackedDisks>,
     /// The subject of the present or the last wait.
     awaited: watch::Sender<Awaited>,
-    /// The path of this crate's binary.
-    program: PathBuf,
     pub(super) cluster: LocalCluster,
 }
 
@@ -143,12 +140,11 @@ impl Room {
         journal: Option<&mut Journal>,
         awaited: watch::Sender<Awaited>,
     ) -> Result<Room, Error> {
-        let program = options.program.clone();
         let options = local::Options {
             nodes,
             data: options.data.clone(),
             keep: options.keep,
-            program: program.clone(),
+            program: options.program.clone(),
             allow_faults: true,
             commit: options.commit,
             log: options.log.clone(),
@@ -179,7 +175,6 @@ impl Room {
             new_refusers: Vec::new(),
             disks: disks.map(TrackedDisks::new),
             awaited,
-            program,
             cluster,
         };
         room.settle(Goal::Quiet).await?;
@@ -385,7 +380,7 @@ impl Room {
         if self.cluster.is_alive(node) {
             return Ok(impossible("the server is running; crash it first"));
         }
-        let mut lines = match disks::read_messages(&self.program, &self.cluster.store(node)) {
+        let mut lines = match disks::read_messages(&self.cluster.store(node)) {
             Ok(lines) => lines,
             Err(why) => return Ok(Outcome::Impossible(why)),
         };

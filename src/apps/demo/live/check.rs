@@ -6,8 +6,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::NODES;
-use crate::apps::demo::final_check::Disk;
-use crate::apps::demo::proof::{self, ACKNOWLEDGED};
+use crate::apps::demo::proof::{self, ACKNOWLEDGED, Disk};
 use crate::apps::demo::{Error, harness, program};
 use crate::apps::master::counted;
 use crate::storage::wal::Store;
@@ -94,8 +93,9 @@ fn try_run(
     }
 
     proof::write_acknowledged(cluster, acknowledged)?;
-    proof::check_duplicates(program, cluster, &stores)?;
     let command = format!("audit -f cluster.toml --acks {ACKNOWLEDGED} {}", stores.join(" "));
+    let disks = Disk::read_all(cluster, stores)?;
+    proof::check_duplicates(&disks)?;
     let audit = |flags: &[&str]| {
         program::run(program, cluster.folder(), command.split(' ').chain(flags.iter().copied()))
     };
@@ -106,8 +106,6 @@ fn try_run(
         return Ok(Report::failed(details));
     };
     if found.unchecked > found.missing {
-        let read = |store| Disk::read(program, cluster.folder(), store);
-        let disks = stores.into_iter().map(read).collect::<Result<Vec<Disk>, Error>>()?;
         for line in acknowledged.iter().map(Acknowledgement::line) {
             let copies = disks.iter().filter(|disk| disk.held.contains(&line)).count();
             if (1..cluster.cluster().quorum()).contains(&copies) {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::succession::{self, View};
 use super::{Ground, Options};
 use crate::apps::demo::harness::{self, DemoHarness, WAIT_TIMEOUT, names, print_command};
-use crate::apps::demo::{Error, executed, program, proof, refuted};
+use crate::apps::demo::{Error, program, proof, refuted};
 use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
@@ -155,7 +155,7 @@ impl<'a> StepCluster<'a> {
     /// Returns the whole lines of a replica's executed log at this moment.
     pub(super) fn executed(&self, node: NodeId) -> Result<String, Error> {
         let log = fs::read_to_string(self.harness.cluster.folder().join(harness::executed(node)))?;
-        Ok(executed::whole_lines(&log).to_owned())
+        Ok(log[..log.rfind('\n').map_or(0, |at| at + 1)].to_owned())
     }
 
     /// Stops the clients after all their messages are answered.
@@ -186,16 +186,16 @@ impl FinishedStep<'_> {
         // Replicas write their executed logs with a delay.
         let verdict = format!("identical: {count} lines");
         let are_complete = || {
-            let output = executed::verify(self.program, &folder, &logs_of_alive)?;
+            let output = verify(self.program, &folder, &logs_of_alive)?;
             Ok(output.lines().last() == Some(&verdict))
         };
         let failure = format!("the nodes did not all execute the same {count} messages");
         harness::wait_until(&failure, are_complete).await?;
-        let output = executed::verify(self.program, &folder, &logs_of_all)?;
+        let output = verify(self.program, &folder, &logs_of_all)?;
         print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &output)?;
         let longest = logs_of_alive.first().ok_or_else(|| refuted("no node is running"))?;
         let log = fs::read_to_string(folder.join(longest))?;
-        executed::check(&log, &self.acknowledged).map_err(Error::Refuted)?;
+        proof::check_executed(&log, &self.acknowledged).map_err(Error::Refuted)?;
         self.cluster.kill_all(&alive);
         let audited = proof::prove(self.program, &self.cluster, &self.acknowledged)?;
         audited.print_verdict(self.out)?;
@@ -209,4 +209,11 @@ impl FinishedStep<'_> {
         )?;
         Ok(())
     }
+}
+
+/// Runs `indelible verify` on the log files in `folder`, and returns its output. Fails if a file
+/// is neither identical to the longest log nor a prefix of it.
+fn verify(program: &Path, folder: &Path, logs: &[String]) -> Result<String, Error> {
+    let args = ["verify"].into_iter().chain(logs.iter().map(String::as_str));
+    program::run(program, folder, args)?.success("verify")
 }

@@ -94,7 +94,7 @@ impl Room {
         if log.is_some() || self.cluster.is_alive(node) {
             return Ok(log);
         }
-        Ok(disks::read_decided(&self.program, &self.cluster.store(node)))
+        Ok(disks::read_decided(&self.cluster.store(node)))
     }
 
     /// Returns the error for a client that has exited or closed its pipes.
