@@ -37,7 +37,7 @@ impl World {
         }
         self.heal_all();
         // Finish any repair or reconfiguration first: it may need members outside the majority.
-        if !self.cluster.is_intact() && !self.recovers(World::is_lost) {
+        if !self.cluster.is_intact() && !self.recovers(|world| world.cluster.is_lost()) {
             return;
         }
         let Some(majority) = self.choose_connected_majority() else { return };
