@@ -76,15 +76,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.settle()
     }
 
-    /// Makes a [settle](Node::settle) the next commit. One is enough until the node has other
-    /// inputs than reports and the passing of time.
-    pub(super) fn on_idle(&mut self) {
-        if !self.is_settled && !self.is_committing() {
-            self.persister.stage_settle();
-            self.is_settled = true;
-        }
-    }
-
     /// Times the commit in flight. Returns a leadership transfer if this leader's disk is slow.
     pub(super) fn watch_disk(&mut self, elapsed: u64) -> Option<Input> {
         self.disk_watch.tick_decisions(elapsed, &self.replica);

@@ -27,7 +27,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         {
             return Ok(());
         }
-        self.is_settled = false;
         match event {
             Event::Message(envelope) => {
                 self.inspect_message(&envelope)?;

@@ -24,15 +24,18 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         others.into_iter().flatten().fold(self.replica.idle_ticks(), u64::min)
     }
 
-    /// Whether [`NodeInput::Idle`](super::NodeInput::Idle) would have no effect.
+    /// Whether the log is [settled](Node::settle), and no record waits for a commit.
     pub(crate) fn is_settled(&self) -> bool {
-        self.is_settled
+        self.persister.is_settled() && !self.has_pending_writes()
     }
 
     fn has_work_for_ticks(&self) -> bool {
-        self.has_pending_writes()
+        // The log is settled after a tick without other inputs.
+        !self.is_settled()
             || !self.pending_inputs.is_empty()
             || !matches!(self.condition(), Condition::Whole | Condition::Absent)
+            // The condition of a witness does not show its transfer.
+            || self.transfers.is_receiving()
             || !self.clocks.has_majority_time()
             || self.compaction.has_work_for_ticks()
             || self.repairs.is_active()
@@ -81,6 +84,7 @@ mod tests {
             if is_done(cluster) {
                 return (cluster.now_ms - started_ms, ticks);
             }
+            cluster.handle(id, NodeInput::Idle);
             let elapsed = if sleeps { cluster.node(id).idle_ms().max(1) } else { 1 };
             cluster.now_ms += elapsed;
             cluster.handle(id, NodeInput::Tick { elapsed, clock_ms: cluster.clock(id) });
@@ -101,6 +105,24 @@ mod tests {
         let (time_ms, ticks) = scenario(true);
         assert_eq!(time_ms, expected_ms);
         assert!(ticks < all_ticks * 2 / 3, "{ticks} of {all_ticks} ticks");
+    }
+
+    /// Fails if a node sleeps before its last records are settled, or if messages that write
+    /// nothing make it settle again.
+    #[test]
+    fn an_idle_node_settles_its_log_once_after_a_write() {
+        let (mut cluster, leader) = idle_cluster(|| Stateless);
+        let id = (leader + 1) % 3;
+        for number in 1..=2 {
+            cluster.call(request(1, number, "hello"), ELECTION_MS);
+            assert_eq!(cluster.node(id).idle_ms(), 0);
+            cluster.handle(id, NodeInput::Idle);
+            let commits = cluster.node(id).persister.committed();
+            cluster.run(ELECTION_MS);
+            assert!(cluster.node(id).idle_ms() > 0);
+            cluster.handle(id, NodeInput::Idle);
+            assert_eq!(cluster.node(id).persister.committed(), commits);
+        }
     }
 
     #[test]

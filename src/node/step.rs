@@ -153,7 +153,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         match input {
             NodeInput::Event(event) => self.admit(event, actions, outputs)?,
             NodeInput::First(first) => {
-                self.is_settled = false;
                 let request = self.executor.admit(first.request);
                 self.admit_first(FirstRequest { request, ..first }, actions, outputs);
             }
@@ -162,7 +161,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.on_clock(clock_ms);
                 self.sample_clients(|| host.connected_clients());
             }
-            NodeInput::Idle => self.on_idle(),
+            NodeInput::Idle => self.persister.stage_settle(),
             NodeInput::Connected { peer, protocol, newest_version } => {
                 self.on_version(peer, newest_version);
                 self.on_protocol(peer, protocol);

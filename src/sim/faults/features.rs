@@ -37,6 +37,8 @@ pub(crate) enum Feature {
     SmallLimits,
     /// The seed has a second run, in which random orders take the place of the election timeouts.
     Scripted,
+    /// Idle nodes get no tick before their next deadline.
+    Sleep,
 }
 
 impl Feature {
@@ -46,7 +48,7 @@ impl Feature {
             Feature::LongRun => 1.0 / 256.0,
             Feature::Founding | Feature::Sessions | Feature::Outage => 1.0 / 16.0,
             Feature::Scripted => 1.0 / 128.0,
-            Feature::Reformat | Feature::Leaps | Feature::Twins => 1.0 / 8.0,
+            Feature::Reformat | Feature::Leaps | Feature::Twins | Feature::Sleep => 1.0 / 8.0,
             Feature::Forks | Feature::LogRepairs | Feature::SmallLimits => 1.0 / 8.0,
             Feature::OvertakenAccepts => 1.0 / 2.0,
             Feature::Rollout => 1.0 / 7.0,

@@ -57,6 +57,8 @@ pub(crate) struct Machine {
     pub(crate) last_turn: u64,
     /// Whether an input has arrived since the last tick.
     pub(super) has_had_input: bool,
+    /// Whether the node has slept through a tick since it last read its clock.
+    pub(super) is_asleep: bool,
     /// How far the machine's clock advances in one tick, in sixteenths of a tick.
     pub(super) rate: u64,
     /// The time at which the machine's clock was last read.
@@ -105,6 +107,7 @@ impl Machine {
             busy_until: 0,
             last_turn: 0,
             has_had_input: false,
+            is_asleep: false,
             rate: TRUE_RATE,
             ticked: 0,
             jumped: 0,
@@ -158,11 +161,18 @@ impl Machine {
         std::mem::take(&mut self.inbox)
     }
 
+    /// The time that the machine's monotonic clock has advanced since the last reading.
+    pub(super) fn elapsed(&self, now: u64) -> u64 {
+        let runs_since = self.ticked.max(now.min(self.stopped_until));
+        (now - runs_since) * self.rate / TRUE_RATE + self.jumped
+    }
+
     /// Reads the machine's monotonic clock, and returns the time since the last reading.
     pub(crate) fn take_elapsed(&mut self, now: u64) -> u64 {
-        self.ticked = self.ticked.max(now.min(self.stopped_until));
-        let passed = (now - self.ticked) * self.rate / TRUE_RATE + std::mem::take(&mut self.jumped);
+        let passed = self.elapsed(now);
         self.ticked = now;
+        self.jumped = 0;
+        self.is_asleep = false;
         passed
     }
 
