@@ -21,7 +21,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<(), Arc<ArchiveError>> {
         // A witness has no state machine. It only tracks the size of its log.
         if self.is_witness() {
-            self.compaction.count_at_witness(&command);
+            self.compaction.measure_log(&self.replica);
             // A peer still had this slot, so the witness needs no snapshot to catch up. With an
             // oversized log it still needs one: too few replicas have snapshots to allow a trim.
             if !self.is_pressed() {

@@ -129,6 +129,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Step::Proceed => self.advance(network, &mut outputs)?,
             Step::Committed(committed) => self.on_committed(committed, network, &mut outputs)?,
         }
+        self.pace_catch_up();
         Ok(Ready {
             outputs,
             reports,
@@ -151,6 +152,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<(), Error<W::Error>> {
         match input {
+            NodeInput::Event(event) if self.throttles(&event) => (),
             NodeInput::Event(event) => self.admit(event, actions, outputs)?,
             NodeInput::First(first) => {
                 let request = self.executor.admit(first.request);

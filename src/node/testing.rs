@@ -1,10 +1,10 @@
 //! Three nodes that exchange messages in memory, for unit tests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Event, Node, NodeInput, Output, Settings, StoredFiles};
+use super::{Event, Node, NodeInput, Output, Settings, SnapshotJob, StoredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
     ClientId, Config, Envelope, Incarnation, NodeId, Record, Request, RequestNumber, Slot, Timing,
@@ -19,6 +19,9 @@ pub(super) struct TestCluster<M: StateMachine> {
     /// The nodes that run. Inputs for the others are lost.
     pub(super) nodes: BTreeMap<u16, Node<SharedWal, M>>,
     pub(super) messages: Vec<Envelope>,
+    /// The snapshots that the nodes have begun. Only a test writes them.
+    pub(super) snapshots: Vec<SnapshotJob>,
+    pub(super) witnesses: BTreeSet<NodeId>,
     /// The clients that are connected to each node.
     pub(super) clients: [Vec<ClientId>; 3],
     pub(super) now_ms: u64,
@@ -63,6 +66,8 @@ impl<M: StateMachine> TestCluster<M> {
         TestCluster {
             nodes: BTreeMap::new(),
             messages: Vec::new(),
+            snapshots: Vec::new(),
+            witnesses: BTreeSet::new(),
             clients: Default::default(),
             now_ms: 1 << 40,
             offsets_ms: [0; 3],
@@ -93,7 +98,8 @@ impl<M: StateMachine> TestCluster<M> {
 
     fn open(&mut self, id: u16, machine: M, files: StoredFiles, settings: Option<Settings>) {
         let timing = Timing::from_election(self.election_ms);
-        let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
+        let mut config = Config::new(NodeId(id), Incarnation(1), 3, timing);
+        config.witnesses = self.witnesses.clone();
         let log = self.logs[usize::from(id)].clone();
         let settings = settings.unwrap_or_else(|| Settings::new(self.now_ms, None));
         match Node::open_with(config, log, files, machine, settings) {
@@ -118,6 +124,7 @@ impl<M: StateMachine> TestCluster<M> {
             let mut outputs = Vec::new();
             for ready in work {
                 sent.extend(ready.reports);
+                self.snapshots.extend(ready.snapshots);
                 outputs.extend(ready.outputs);
             }
             outputs

@@ -5,7 +5,8 @@
 //! such quorum, and the log grows. At a size limit, the witness fetches a replica's newest snapshot
 //! and archive by a normal transfer, and stores this *copy* without interpreting it. The log is
 //! trimmed only after a second, newer copy is stored, because one copy may be lost. Other nodes can
-//! fetch the newest copy if the witness still has all slots after it.
+//! fetch the newest copy if the witness still has all slots after it. During a long copy, the
+//! witness slows the writers (`backpressure`).
 //!
 //! A lagging witness needs no copy if a quorum's snapshots cover its missing slots. The witness
 //! skips those slots, and restarts its log above them. Its old copy then goes before the next one

@@ -540,6 +540,16 @@ impl Replica {
         }
     }
 
+    /// Pauses the requests for missing decisions, or lets the next tick resume them.
+    pub(crate) fn pause_catch_up(&mut self, is_paused: bool) {
+        self.learner.is_paused = is_paused;
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_catch_up_paused(&self) -> bool {
+        self.learner.is_paused
+    }
+
     pub(super) fn request_catch_up(&mut self, preferred: Option<NodeId>, fx: &mut Effects) {
         if self.learner.decided() < self.catch_up_limit()
             && let Some(peer) = self.learner.next_source(&self.config, preferred, self.now, fx)

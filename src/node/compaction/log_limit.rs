@@ -121,10 +121,10 @@ impl LogLimit {
         (self.log_bytes / 4 * 3).saturating_add(self.large_bytes)
     }
 
-    /// The maximum size of the commands in a witness' log, which follows the replicas' snapshots.
-    pub(super) fn witness_bytes(&self) -> u64 {
-        // A witness trims below the older of two snapshots, so its log spans two intervals, and
-        // more while the next snapshot is written.
+    /// The maximum size of the commands in memory while snapshots keep up with the log.
+    pub(super) fn bytes_max(&self) -> u64 {
+        // A log is trimmed below the older of two snapshots, so it spans two intervals, and more
+        // while the next snapshot is written.
         self.log_bytes.saturating_add(self.interval().saturating_mul(3))
     }
 

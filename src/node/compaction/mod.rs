@@ -13,6 +13,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `log_limit` | when a snapshot is due; the size of the margin |
+//! | `log_size` | the size of the log in memory |
 //! | `snapshot_job` | the work of the snapshot writer |
 //! | `trim` | how far the log may be trimmed, and in which steps |
 //! | `spill` | the log of a large state, in files |
@@ -22,6 +23,7 @@
 //! [`Event::Kept`]: super::Event::Kept
 
 mod log_limit;
+mod log_size;
 mod reclaim;
 mod snapshot_job;
 mod spill;
@@ -37,6 +39,7 @@ use crate::paxos::{AcceptorState, Command, Config, Input, NodeId, Replica, Retai
 use crate::rsm::executor::CHECKPOINT_SLOTS;
 use crate::rsm::{Archive, ArchiveError, Extent, SnapshotBytes, SnapshotToken};
 use log_limit::LogLimit;
+use log_size::LogSize;
 use reclaim::Reclaim;
 use trim::Trim;
 use witness_log::WitnessLog;
@@ -104,6 +107,7 @@ pub(super) struct Compaction {
     /// The size up to which a snapshot is taken whenever it is due.
     small_bytes: u64,
     log_limit: LogLimit,
+    log_size: LogSize,
     trim: Trim,
     spill: Spill,
     reclaim: Reclaim,
@@ -121,6 +125,7 @@ impl Compaction {
             pending: Vec::new(),
             small_bytes,
             log_limit: LogLimit::new(pace, log_bytes, small_bytes),
+            log_size: LogSize::default(),
             trim: Trim::default(),
             spill: Spill::default(),
             reclaim: Reclaim::default(),
@@ -310,19 +315,35 @@ impl Compaction {
         self.trim.due_step(now).map(Input::Trim)
     }
 
-    /// Counts a command in the log of a witness.
-    pub(super) fn count_at_witness(&mut self, command: &Command) {
-        self.witness_log.count(command);
+    /// Updates and returns the size of the decided commands in the log, in bytes.
+    pub(super) fn measure_log(&mut self, replica: &Replica) -> u64 {
+        self.log_size.measure(replica)
+    }
+
+    /// Whether the log is larger than regular snapshots allow.
+    pub(super) fn is_log_over_limit(&mut self, replica: &Replica) -> bool {
+        self.measure_log(replica) > self.log_limit.bytes_max()
+    }
+
+    /// Whether the log exceeds its limit by half. A witness begins a copy at the limit itself, so
+    /// only a long copy gets this far.
+    pub(super) fn is_log_far_over_limit(&mut self, replica: &Replica) -> bool {
+        let limit = self.log_limit.bytes_max();
+        self.measure_log(replica) > limit.saturating_add(limit / 2)
     }
 
     /// Returns the trim of the slots that a quorum's snapshots cover, if a witness has such slots.
     pub(super) fn trim_witness(&mut self, replica: &Replica) -> Option<Input> {
+        self.measure_log(replica);
         self.witness_log.trim(replica, &self.log_limit).map(Input::Trim)
     }
 
     /// Whether the log of a witness exceeds its maximum size.
     pub(super) fn is_witness_log_long(&self, replica: &Replica) -> bool {
-        self.witness_log.is_long(replica, &self.log_limit, self.pace.witness_log_slots)
+        let slots = replica.decided().since(replica.state().trimmed());
+        // The replicas of a large state skip snapshots, so a longer log is normal there.
+        slots > self.pace.witness_log_slots.max(self.log_limit.witness_slots())
+            || self.log_size.bytes() > self.log_limit.bytes_max()
     }
 }
 

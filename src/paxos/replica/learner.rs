@@ -27,6 +27,8 @@ pub(crate) struct Learner {
     /// The peers that have decided more than this node, each with its last reported slot.
     ahead: BTreeMap<NodeId, Slot>,
     asked: Option<CatchUpRequest>,
+    /// Whether no further request may be sent, because the log has no room for the answer.
+    pub(super) is_paused: bool,
     /// A peer's trim point and the time of its report, if the peer trimmed values missing here.
     stranded: Option<(Slot, u64)>,
     /// The last peer that had trimmed the missing values. Equally advanced peers are asked first.
@@ -84,6 +86,7 @@ impl Learner {
             decided: mark,
             ahead: BTreeMap::new(),
             asked: None,
+            is_paused: false,
             stranded: None,
             trimmed_by: None,
             source: SnapshotSource::default(),
@@ -101,6 +104,7 @@ impl Learner {
             decided,
             ahead,
             asked,
+            is_paused: _,
             stranded,
             trimmed_by,
             source: _,
@@ -224,6 +228,9 @@ impl Learner {
             }
             // The peer answers not even probes. Waiting for it could last forever.
             self.abandon_request(peer);
+        }
+        if self.is_paused {
+            return None;
         }
         let preferred = preferred.filter(|node| self.ahead.contains_key(node));
         // Among equally advanced peers, avoid the one that has trimmed the missing slots. Another

@@ -192,8 +192,9 @@ impl Cluster {
         self.ids().flat_map(|one| above(one).map(move |other| (one, other))).collect()
     }
 
-    pub(crate) fn is_transferring(&self) -> bool {
-        self.nodes().any(|node| node.transfer().is_some())
+    /// Whether a node fetches a snapshot, or has paused its catch-up to write one.
+    pub(crate) fn awaits_snapshot(&self) -> bool {
+        self.nodes().any(|node| node.transfer().is_some() || node.replica().is_catch_up_paused())
     }
 
     /// Returns the highest slot that the second-newest snapshots of a quorum all cover.
