@@ -15,7 +15,10 @@
 //! On slow disks, rival campaigns can depose each leader right after its election has ended the
 //! backoff. After many ballots without a decision, a node therefore stays at the maximum backoff,
 //! and also lengthens the turns in the ring.
+//!
+//! `restart` has the exceptions from these turns after a restart.
 
+pub(super) mod restart;
 pub(super) mod scout;
 
 use std::collections::BTreeMap;
@@ -129,12 +132,6 @@ impl Election {
     /// The highest ballot seen from a leader or candidate since this node started.
     pub(super) fn view(&self) -> Option<Ballot> {
         self.view
-    }
-
-    /// Whether to refuse the pre-vote of `asker`, because another node may still lead.
-    fn follows_other_than(&self, asker: NodeId, config: &Config, now: u64) -> bool {
-        now < self.grace_until
-            || self.recent_leader(config, now).is_some_and(|leader| leader != asker)
     }
 
     /// Restarts the election timer after a leader's heartbeat or a promise to a candidate.
@@ -317,6 +314,7 @@ impl Election {
 
 impl Replica {
     pub(crate) fn tick_following(&mut self, fx: &mut Effects) {
+        self.tick_restart(fx);
         if self.may_lead() && self.election.is_due(&self.config, self.now) {
             self.send_pre_vote(fx);
         }
@@ -356,6 +354,15 @@ impl Replica {
         self.count_pre_vote(self.config.node, round, self.acceptor.promised(), fx);
     }
 
+    /// Whether to refuse the pre-vote of `asker`, because another node may lead or should be next.
+    fn prefers_other_than(&self, asker: NodeId) -> bool {
+        let Replica { election, restarts, config, now, .. } = self;
+        let is_in_grace = *now < election.grace_until && !restarts.goes_first(asker, config);
+        is_in_grace
+            || restarts.goes_last(asker, *now)
+            || election.recent_leader(config, *now).is_some_and(|leader| leader != asker)
+    }
+
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: &PreVote, fx: &mut Effects) {
         // Without a leader there are no heartbeats, so pre-votes must show who is behind.
         self.learner.on_hint(from, request.decided);
@@ -368,7 +375,7 @@ impl Replica {
             }
         };
         // A node that has lost only its own link to the leader must not depose that leader.
-        let is_free = !leads && !self.election.follows_other_than(from, &self.config, self.now);
+        let is_free = !leads && !self.prefers_other_than(from);
         // A pre-vote has no ballot. The decided slot shows if the sender knows this configuration.
         let is_current_member =
             self.config.is_member(from) && self.config.since() <= request.decided;

@@ -28,6 +28,7 @@ use super::command::{ClientId, Command, Request, RequestNumber};
 use super::config::Config;
 use super::durable::{AcceptorState, Effects};
 use super::election::Election;
+use super::election::restart::Restarts;
 use super::leader::Leadership;
 use super::members::Members;
 use super::message::{
@@ -108,6 +109,7 @@ pub struct Replica {
     pub(super) acceptor: Acceptor,
     pub(super) learner: Learner,
     pub(super) election: Election,
+    pub(super) restarts: Restarts,
     pub(super) script: Script,
     pub(super) leadership: Leadership,
     pub(super) voting: VotingState,
@@ -146,6 +148,7 @@ impl Replica {
             // Votes above the mark may be undecided, and a damaged log lacks values below it.
             learner: Learner::new(state.known()),
             election: Election::new(&config, state.promised(), 0),
+            restarts: Restarts::new(&config, &state),
             script: Script::default(),
             applied: state.known(),
             voting: VotingState::at_start(&config, &state),
@@ -270,6 +273,7 @@ impl Replica {
             acceptor,
             learner,
             election: _, // timers
+            restarts: _, // affect only pre-votes
             script: _,   // no search is scripted
             leadership,
             voting,
@@ -353,7 +357,10 @@ impl Replica {
             Message::CatchUp(chunk) => self.on_catch_up(from, chunk, fx),
             Message::Transfer(Transfer { body }) => fx.notify(Notice::Transfer(from, body)),
             Message::Pledged(report) => self.on_commitment_report(from, &report, fx),
-            Message::Recall(recall) => self.on_recall(from, &recall, fx),
+            Message::Recall(recall) => {
+                self.on_recall(from, &recall, fx);
+                self.on_peer_restart(from, &recall, fx);
+            }
             Message::Recollection(it) => self.on_rollback_report(from, &it, fx),
             Message::Rejoin(rejoin) => self.on_rejoin(from, &rejoin, fx),
             Message::Testimony(response) => self.on_recovery_response(from, response, fx),

@@ -166,3 +166,16 @@ pub(super) fn run(seed: u64) {
         "invariant `forks` violated: an original store (not a copy) was marked for replacement"
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_counts::count;
+
+    /// Fails if a copy keeps running beside the true members, or if a true store is blamed.
+    #[test]
+    #[ignore = "full tier"]
+    fn forks_stop_the_right_processes() {
+        Feature::Forks.seeds().take(count(20, 200)).for_each(run);
+    }
+}

@@ -41,7 +41,7 @@ impl Replica {
     /// Sends a fork check to a peer, with the requests decided in the last slots below `reported`.
     pub(crate) fn send_fork_check(&self, to: NodeId, reported: Slot, fx: &mut Effects) {
         // An unconfirmed store may be a copy from any time, which only its requests can show.
-        let is_unconfirmed = self.is_in_rollback_check();
+        let is_unconfirmed = self.is_in_rollback_check() || self.awaits_confirmation_by(to);
         // Otherwise, from `since` on, the configuration number alone reveals a fork.
         let end = if is_unconfirmed || reported < self.config.since() { reported } else { Slot(0) };
         let check = self.fork_check(to, end);

@@ -185,14 +185,19 @@ impl Replica {
             return;
         }
         check.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
-        let recall = Recall::about(check.of, &self.config);
+        let of = check.of;
         // A peer that answered during its own check is asked again, for an answer that is final.
         let asked = self.config.peers().filter(|peer| !check.has_final_answer_of(*peer));
         for peer in Vec::from_iter(asked) {
-            // First, so that a peer on the other side of a fork does not confirm this store.
-            self.send_fork_check(peer, self.learner.decided(), fx);
-            fx.send_early(peer, recall.clone());
+            self.send_recall(peer, of, fx);
         }
+    }
+
+    /// Asks a peer how many promises and votes it has seen from this node's store `of`.
+    pub(crate) fn send_recall(&self, peer: NodeId, of: Incarnation, fx: &mut Effects) {
+        // First, so that a peer on the other side of a fork does not confirm this store.
+        self.send_fork_check(peer, self.learner.decided(), fx);
+        fx.send_early(peer, Recall::about(of, &self.config));
     }
 
     /// Whether a rollback check is running and enough members have answered it.
@@ -287,10 +292,13 @@ impl Replica {
         // Even after the check has ended: a late answer can still reveal a rollback.
         self.check_commitments(from, report.pledges, fx);
         // An answer to an earlier run of the process may predate the votes that the store has lost.
+        let is_current = report.life == self.config.seed;
+        if !is_current || self.disputes.contains_key(&from) {
+            return;
+        }
+        self.restarts.on_confirmed(from);
         if let VotingState::RollbackCheck(check) = &mut self.voting
             && check.of == of
-            && report.life == self.config.seed
-            && !self.disputes.contains_key(&from)
         {
             check.answers.insert(from, report.seal.incarnation);
             if self.has_enough_answers() && !self.is_rollback_suspected() {

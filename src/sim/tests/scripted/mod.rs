@@ -10,4 +10,5 @@ mod elections;
 mod leases;
 mod membership;
 mod reads;
+mod restarts;
 mod stores;
