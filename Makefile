@@ -239,7 +239,7 @@ MEASURE_holds = $(SYSTEM_BENCH) api::many_holds::
 MEASURE_instructions = $(BENCH) --bench instructions -- $(PART)
 # `kv` compared with `etcdctl`, and the key routes with the topic routes (needs etcd).
 MEASURE_kv = $(SYSTEM_BENCH) api::kv::rates::
-# Node memory use when all tables are full.
+# Node memory use when all tables are full, and at restarts with a long log.
 MEASURE_memory = $(SYSTEM_BENCH) services::all::memory::
 # Throughput and lost locks when nodes with a CPU limit get up to ten times their capacity.
 MEASURE_overload = $(SYSTEM_BENCH) consensus::overload::

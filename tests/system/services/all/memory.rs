@@ -1,5 +1,8 @@
-//! The memory of nodes whose tables are all full, under long lines and during a state transfer.
+//! The memory bounds of `docs/limits.md`: for full tables, for a long log, and for restarts.
 
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +33,12 @@ const CLOSED_POLLS: u64 = 1_950_000;
 /// The most memory that a node may take.
 const MEMORY_MEBIBYTES: u64 = 1024;
 
+/// The most memory that a node with a small state may use with the default size limit of the log.
+const SMALL_STATE_BYTES: u64 = 250 << 20;
+const DEFAULT_LOG_BYTES: u64 = 32 << 20;
+
+const LONG_LINE_BYTES: usize = 190 << 10;
+
 const NO_KEY: Option<u128> = None;
 
 /// The number of commands in flight, and of clients that connect at the same time.
@@ -49,9 +58,7 @@ async fn measure(divisor: u64) -> Result<(), Failed> {
     cluster.set_election(Duration::from_secs(if divisor == 1 { 5 } else { 1 }))?;
     cluster.expect_faults();
     cluster.up().await?;
-    let is_active =
-        async || Ok(cluster.command("status").run()?.out.contains("version 4 is active"));
-    until("the newest version is active", is_active).await?;
+    wait_for_newest_version(&cluster).await?;
     // Two members fill the tables sooner than three.
     let lagging = NodeId((cluster.wait_for_leader().await?.0 + 1) % 3);
     cluster.kill_all(&[lagging]);
@@ -75,12 +82,73 @@ async fn measure(divisor: u64) -> Result<(), Failed> {
     report(&cluster, "after long lines, a state transfer and a backup")
 }
 
+async fn wait_for_newest_version(cluster: &TestCluster) -> Result<(), Failed> {
+    let is_active =
+        async || Ok(cluster.command("status").run()?.out.contains("version 4 is active"));
+    until("the newest version is active", is_active).await
+}
+
+/// Returns the benchmark of restarts. As a test, it writes only a few messages.
+pub(super) fn restarts() -> Trial {
+    Trial::bench("services::all::memory::restarts", |is_test| {
+        if is_test {
+            block_on(measure_restarts("sled", DEFAULT_LOG_BYTES, 1 << 20))?;
+            return Ok(None);
+        }
+        for mode in ["tail", "sled"] {
+            for log_bytes in [DEFAULT_LOG_BYTES, 10 * DEFAULT_LOG_BYTES] {
+                // The log is longest just before a snapshot, which is due after each quarter.
+                let written_bytes = 2 * log_bytes - log_bytes / 16;
+                block_on(measure_restarts(mode, log_bytes, written_bytes))?;
+            }
+        }
+        Ok(Some(Measurement { avg: 0, variance: 0 }))
+    })
+}
+
+/// Checks the peak memory of a follower after large writes, after a restart, and after a restart
+/// with a corrupted log.
+async fn measure_restarts(mode: &str, log_bytes: u64, written_bytes: u64) -> Result<(), Failed> {
+    let flags = [format!("--commit={mode}"), format!("--log-bytes={log_bytes}")];
+    let mut cluster = TestCluster::running(3, &flags.each_ref().map(String::as_str)).await?;
+    cluster.expect_faults();
+    wait_for_newest_version(&cluster).await?;
+    let node = NodeId((cluster.wait_for_leader().await?.0 + 1) % 3);
+    let client = open(&cluster, Duration::ZERO);
+    write_long_lines(&client, written_bytes / LONG_LINE_BYTES as u64).await?;
+
+    let bound = SMALL_STATE_BYTES + 2 * (log_bytes - DEFAULT_LOG_BYTES);
+    let check = async |cluster: &mut TestCluster, when: &str, bound: u64| {
+        cluster.ready(5 * TIMEOUT).await?;
+        let peak = peak_memory(cluster.process_id(node).ok_or("the node runs")?)?;
+        eprintln!("{}, {when}: {} of {} MiB", flags.join(" "), peak >> 20, bound >> 20);
+        assert!(peak <= bound, "more than docs/limits.md states");
+        cluster.kill(node);
+        Ok::<(), Failed>(())
+    };
+    check(&mut cluster, "running", bound).await?;
+    cluster.start(node)?;
+    check(&mut cluster, "restarted", bound).await?;
+    let file_bytes = corrupt_long_line(&cluster.store(node).join("log/db"))?;
+    cluster.start(node)?;
+    check(&mut cluster, "restarted with a corrupted log", bound + file_bytes).await
+}
+
+/// Changes one byte in the text of a message, and returns the size of the file.
+fn corrupt_long_line(path: &Path) -> Result<u64, Failed> {
+    const TEXT: [u8; 64] = [b'x'; 64];
+    let bytes = fs::read(path)?;
+    let at = bytes.windows(TEXT.len()).position(|it| it == TEXT).ok_or("no message in the file")?;
+    fs::File::options().write(true).open(path)?.write_all_at(b"y", at as u64)?;
+    Ok(bytes.len() as u64)
+}
+
 /// Prints the peak memory of each node, and the size of its largest snapshot.
 fn report(cluster: &TestCluster, when: &str) -> Result<(), Failed> {
     eprintln!("{when}:");
     for node in (0..3).map(NodeId) {
         let peak = peak_memory(cluster.process_id(node).ok_or("the node runs")?)?;
-        let snapshots = std::fs::read_dir(cluster.store(node).join("snapshots"))?.flatten();
+        let snapshots = fs::read_dir(cluster.store(node).join("snapshots"))?.flatten();
         let size = snapshots.filter_map(|file| Some(file.metadata().ok()?.len())).max();
         eprintln!(
             "  {node}: {} MiB, a snapshot of {} MB",
@@ -131,7 +199,7 @@ async fn send(
 }
 
 async fn write_long_lines(client: &Client, count: u64) -> Result<(), Failed> {
-    let line = encode((ROOM, SAY, moderator(0), NO_KEY, vec![b'x'; 190 << 10]));
+    let line = encode((ROOM, SAY, moderator(0), NO_KEY, vec![b'x'; LONG_LINE_BYTES]));
     send(client, (0..count).map(|_| line.clone()), 16).await.map(drop)
 }
 

@@ -50,6 +50,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("services::all::poll_supervisors_log_nothing_until_polls_are_used", unused_polls),
         rate::benchmark(),
         memory::benchmark(),
+        memory::restarts(),
     ]
 }
 
