@@ -193,7 +193,7 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     format!(
         "{evidence}. Either this store is outdated or node {by} is running on a cloned store; the \
          nodes cannot tell which. Keep both stores and compare them with `{PROGRAM} audit \
-         STORE...`. Read \"Old copies and clones\" in docs/troubleshooting.md before you run \
+         STORE...`. Read \"Old copies and clones\" in docs/recovery.md before you run \
          `{PROGRAM} replace {node} {CLUSTER_FLAGS} --store DIR`"
     )
 }

@@ -31,7 +31,7 @@ use crate::tools::signals;
 /// intact, but does not count toward the majority. The backup omits commands that are missing from
 /// all logs. If part of the history is missing from all stores, the backup can contain only the
 /// history after that part. If anything may be missing, the command fails unless you pass
-/// --accept-loss. See docs/lost-majority.md.
+/// --accept-loss. See docs/recovery.md.
 ///
 /// The file gets its final name only after it is complete and fsynced. An existing file is never
 /// overwritten. With `--to -`, the backup is written to standard output and the summary to standard

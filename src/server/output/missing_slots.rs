@@ -63,7 +63,7 @@ impl MissingSlots {
         format!(
             "lost decided {noun} {} to file corruption, and no reachable member has sent a copy. A \
              member with an intact copy must return: start or reconnect the other members. If none \
-             has a copy, see \"Corrupted logs\" in docs/lost-majority.md",
+             has a copy, see \"A corrupted log\" in docs/recovery.md",
             listed.join(", ")
         )
     }

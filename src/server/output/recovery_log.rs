@@ -151,7 +151,7 @@ impl RecoveryLog {
                 "the log ends at slot {}, before the snapshot at slot {}; waiting for a peer that \
                  has the missing slots. Either a crash interrupted a state transfer, or the log is \
                  an old copy. If this continues with all members running, keep all data \
-                 directories and see docs/lost-majority.md",
+                 directories and see docs/recovery.md",
                 replica.state().end().0,
                 replica.startup_snapshot_end().0
             );

@@ -42,7 +42,7 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 /// a message does not name that page, or if a command's output differs from the page in more than
 /// digits. The cluster runs `all`, whose restore needs the most steps.
 async fn manual() -> Result<(), Failed> {
-    const PAGE: &str = "docs/lost-majority.md";
+    const PAGE: &str = "docs/recovery.md";
     // The commands of the page have no certificates.
     let named = |it| Cluster { name: "room".to_owned(), ..it }.with_all_services();
     let mut cluster = TestCluster::plaintext(options(3), named)?;
@@ -73,7 +73,8 @@ async fn manual() -> Result<(), Failed> {
         assert_eq!(plain(&printed), plain(shown), "{line}: {printed}");
         Ok(())
     };
-    let steps: Vec<_> = page.split("$ indelible ").skip(1).collect();
+    let (_, section) = page.split_once("\n## A lost majority").ok_or("no such section")?;
+    let steps: Vec<_> = section.split("$ indelible ").skip(1).collect();
     let [back_up, check, read] = steps[..] else { return Err("the page has other steps".into()) };
     follow(back_up, true)?;
     follow(check, true)?;

@@ -131,8 +131,8 @@ impl Cause {
     fn wrong_texts(self) -> &'static [&'static str] {
         match self {
             Cause::TwoDown => &["restart"],
-            Cause::OneDown => &["restart", "lost-majority"],
-            _ => &["restart", "lost-majority", "is down", "start the", "; start it", "certs make"],
+            Cause::OneDown => &["restart", "recovery.md"],
+            _ => &["restart", "recovery.md", "is down", "start the", "; start it", "certs make"],
         }
     }
 
@@ -342,7 +342,7 @@ async fn lookups() -> Result<(), Failed> {
 
     let status = cluster.offline("status").envs(with_names(&cluster, "invalid", 0)?).run()?;
     let status = status.fails(exit::UNAVAILABLE, "the name servers")?;
-    assert!(!status.out.contains("is down") && !status.err.contains("lost-majority"), "{status:?}");
+    assert!(!status.out.contains("is down") && !status.err.contains("recovery.md"), "{status:?}");
     Ok(())
 }
 

@@ -191,7 +191,7 @@ async fn lost_majority() -> Result<(), Failed> {
     cluster.wait_for_log(VICTIM, "waiting for node 2 at").await?;
     cluster.start(survivor)?;
     waits_because(port, "to be running and able to vote: node 0 at").await?;
-    cluster.wait_for_log(first, "docs/lost-majority.md").await?;
+    cluster.wait_for_log(first, "docs/recovery.md").await?;
     cluster.kill(survivor);
     cluster.wait_for_log(VICTIM, "not replacing the store").await?;
     assert!(ALL.iter().all(|node| !cluster.log(*node).contains(REPLACED)));

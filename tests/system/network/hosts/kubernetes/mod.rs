@@ -146,6 +146,8 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     unpin(operator)?;
     let restore = commands("kubernetes/restore")?.replace("room.backup", "last.backup");
     operator.run_twice(&restore).await?;
+    // All three members have a store again, so the recipe for several stores can run.
+    operator.follow("store-1.tar").await?;
     operator.disable("maintenance")?;
     operator.run_twice(&commands(START_RESTORED)?).await?;
     operator.expect(exit::BUSY, &restore).await?;

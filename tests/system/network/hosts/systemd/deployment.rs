@@ -9,7 +9,7 @@ use std::path::Path;
 use libtest_mimic::Failed;
 
 use super::machine::Machine;
-use super::manual::{BACKUP, DEPLOY, RUNNING, block, blocks, section, steps};
+use super::manual::{BACKUP, DEPLOY, RECOVERY, RUNNING, block, blocks, section, steps};
 use super::{link_repository, suggested_flag, variables};
 use crate::network::hosts::image::set_mode;
 use crate::network::hosts::network::Hosts;
@@ -108,7 +108,7 @@ impl Site {
     /// Fails if any machine keeps the old address, or if the new member does not vote after a
     /// restart.
     async fn replace_machine(&self) -> Result<(), Failed> {
-        let [copy, replace, update] = steps(RUNNING, "A lost machine");
+        let [copy, replace, update] = steps(RECOVERY, "A lost machine");
         let [_, new, third] = &self.members;
         let follow = |heading| self.follow(section(DEPLOY, heading), std::slice::from_ref(new));
         self.workstation.run_in_session(&copy)?;

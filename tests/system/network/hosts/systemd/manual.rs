@@ -3,6 +3,7 @@
 pub(super) const BACKUP: &str = include_str!("../../../../../docs/backup.md");
 pub(super) const DEPLOY: &str = include_str!("../../../../../docs/deploy.md");
 pub(super) const LOCKS: &str = include_str!("../../../../../docs/locks.md");
+pub(super) const RECOVERY: &str = include_str!("../../../../../docs/recovery.md");
 pub(crate) const RUNNING: &str = include_str!("../../../../../docs/running.md");
 
 /// Returns the text between a heading and the next one.

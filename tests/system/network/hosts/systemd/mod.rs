@@ -18,7 +18,7 @@ use super::{Scenario, id_in};
 use crate::support::need::Need;
 use crate::support::{PROGRAM, Run, exit};
 use machine::Machine;
-use manual::{DEPLOY, LOCKS, RUNNING, block, commands};
+use manual::{DEPLOY, LOCKS, RECOVERY, RUNNING, block, commands};
 
 pub(super) const NAME: &str = "systemd::the_recipes_work_as_printed";
 
@@ -153,7 +153,7 @@ fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
     machines[0].run("cp /etc/indelible/cluster.toml pinned.toml")?;
     spare.run(&format!("sed s/{id}/{:032}/ pinned.toml > /etc/indelible/cluster.toml", 1))?;
     changes_nothing(spare, &pin_commands())?;
-    spare.shell(&typed("indelible join 3")).run()?.prints(1, NAMED)?;
+    spare.shell(&typed(RUNNING, "indelible join 3")).run()?.prints(1, NAMED)?;
     assert_eq!(spare.paste("systemctl start indelible-backup; ls /var/backups/indelible")?, "");
     let replace = "indelible replace 1 --store /srv/1 --address 10.0.0.4:7000 --certs certs/node-1";
     spare.run(&format!("{}; interrupt '{NAMED}' {replace}", variables()))?;
@@ -270,8 +270,8 @@ fn variables() -> String {
 }
 
 /// Returns the commands of a block, for a shell with the unit's variables.
-fn typed(text: &str) -> String {
-    format!("{}{}", variables(), commands(RUNNING, text))
+fn typed(page: &str, text: &str) -> String {
+    format!("{}{}", variables(), commands(page, text))
 }
 
 /// Returns a script that succeeds if this member follows or leads.
@@ -284,7 +284,7 @@ fn follows(id: u16) -> String {
 async fn membership(machines: &[Machine]) -> Result<(), Failed> {
     machines[0].wait(&commands(RUNNING, "export")).await?;
 
-    let replace = typed("indelible replace 1 --store");
+    let replace = typed(RECOVERY, "indelible replace 1 --store");
     machines[1].run(&replace)?;
     changes_nothing(
         &machines[1],
@@ -293,12 +293,12 @@ async fn membership(machines: &[Machine]) -> Result<(), Failed> {
     )?;
     machines[1].wait(&follows(1)).await?;
     machines[1].run("systemctl stop indelible@1; rm -r /var/lib/indelible/1")?;
-    machines[1].run(&commands(RUNNING, "INDELIBLE_REPLACE_LOST"))?;
+    machines[1].run(&commands(RECOVERY, "INDELIBLE_REPLACE_LOST"))?;
     machines[1].logs("caught up; this node is now a voting member").await?;
 
-    machines[3].run(&typed("indelible join 3"))?;
+    machines[3].run(&typed(RUNNING, "indelible join 3"))?;
     machines[3].wait(&follows(3)).await?;
-    changes_nothing(&machines[3], &typed("indelible join 3"))
+    changes_nothing(&machines[3], &typed(RUNNING, "indelible join 3"))
 }
 
 /// Fails if the new cluster needs other certificates, if the nightly backup ends with the old one,
@@ -312,7 +312,7 @@ async fn restore(machines: &[Machine], former_id: &str) -> Result<(), Failed> {
         machine.run_as_member("systemctl stop indelible@0")?;
     }
     first.run("rm /var/log/indelible/room.log")?;
-    let (preparation, asking) = (typed("0.former"), typed("indelible restore -"));
+    let (preparation, asking) = (typed(RUNNING, "0.former"), typed(RUNNING, "indelible restore -"));
     for machine in &machines[..3] {
         machine.run_as_member(&preparation)?;
         changes_nothing(machine, &preparation)?;
