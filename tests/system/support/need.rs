@@ -130,9 +130,9 @@ impl Need {
 
     /// Whether the test may be skipped even with `INDELIBLE_TESTS=all`. A source tree without its
     /// history cannot build the previous release, and a container may refuse others within it,
-    /// or have read-only control groups.
+    /// have read-only control groups, or lack FUSE.
     fn is_optional(self) -> bool {
-        matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups)
+        matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups | Need::Fuse)
     }
 }
 
