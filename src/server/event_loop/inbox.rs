@@ -21,6 +21,10 @@ use super::jobs::{JobReceivers, QueuedJob};
 /// The maximum number of jobs that one turn takes from the peers' queue.
 const TURN_PEER_JOBS_MAX: usize = 1024;
 
+/// The size of the peers' messages at which a turn takes no more. A turn's records share one
+/// commit, and a backlog in a single commit would be held in memory several times over.
+const TURN_PEER_BYTES: usize = 1 << 20;
+
 /// The maximum number of jobs that one turn takes from the clients' queue. It equals the number of
 /// small jobs in the common budget, so that the other budgets do not lengthen a turn. Longer turns
 /// would raise the throughput, but delay the heartbeats of a leader with little CPU time.
@@ -49,8 +53,7 @@ impl Inbox {
             yield_now().await;
             yield_now().await;
         });
-        turn.extend(from_fn(|| self.jobs.peers.try_recv().ok()).take(TURN_PEER_JOBS_MAX));
-        turn.extend(from_fn(|| self.jobs.clients.try_recv().ok()).take(TURN_CLIENT_JOBS_MAX));
+        fill(&mut self.jobs, turn);
     }
 
     /// Waits for jobs, and adds them to the empty `turn`. Returns their number, which is 0 if both
@@ -64,13 +67,30 @@ impl Inbox {
             return Some(turn.len());
         }
         let jobs = poll_fn(|context| {
-            let peers = self.jobs.peers.poll_recv_many(context, turn, TURN_PEER_JOBS_MAX);
+            let peers = self.jobs.peers.poll_recv_many(context, turn, 1);
+            if !turn.is_empty() {
+                fill(&mut self.jobs, turn);
+                return Poll::Ready(turn.len());
+            }
             let clients = self.jobs.clients.poll_recv_many(context, turn, TURN_CLIENT_JOBS_MAX);
             let is_open = peers.is_pending() || clients.is_pending();
             if turn.is_empty() && is_open { Poll::Pending } else { Poll::Ready(turn.len()) }
         });
         self.runtime.block_on(async { tokio::time::timeout(timeout, jobs).await.ok() })
     }
+}
+
+/// Adds queued jobs to `turn`, up to the limits of a turn.
+fn fill(jobs: &mut JobReceivers, turn: &mut Vec<QueuedJob>) {
+    let mut bytes: usize = turn.iter().map(|queued| queued.bytes).sum();
+    while turn.len() < TURN_PEER_JOBS_MAX
+        && bytes < TURN_PEER_BYTES
+        && let Ok(queued) = jobs.peers.try_recv()
+    {
+        bytes += queued.bytes;
+        turn.push(queued);
+    }
+    turn.extend(from_fn(|| jobs.clients.try_recv().ok()).take(TURN_CLIENT_JOBS_MAX));
 }
 
 #[cfg(test)]
@@ -127,6 +147,21 @@ mod tests {
         clients.push_now(Job::Committed);
         assert_eq!(next_turn(&mut inbox), (1024, 1));
         assert_eq!(next_turn(&mut inbox), (476, 0));
+    }
+
+    /// Fails if one turn takes a whole backlog of large messages, whether the loop was waiting for
+    /// them or not.
+    #[test]
+    fn large_peer_messages_are_spread_over_turns() {
+        let (_clients, peers, jobs) = queue(false);
+        let mut inbox = Inbox::new(jobs);
+        inbox.runtime().spawn(async move {
+            for _ in 0..10 {
+                peers.push(Job::Stop, TURN_PEER_BYTES / 4).await;
+            }
+        });
+        let turns = [(); 3].map(|()| next_turn(&mut inbox).0);
+        assert_eq!(turns, [4, 4, 2]);
     }
 
     /// Fails if an idle loop waits for only one of the queues.
