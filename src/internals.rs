@@ -8,7 +8,7 @@
 #[cfg(feature = "cli")]
 pub mod apps {
     pub mod demo {
-        pub use crate::apps::demo::{Error, Options, kill, proof, views};
+        pub use crate::apps::demo::{Options, proof, views};
     }
     pub mod replay {
         pub use crate::apps::replay::{Cell, Contents, Moment, Script, What, book, from_sim};

@@ -50,15 +50,24 @@ pub(super) async fn run(
         writeln!(out, "  The demo deletes these files. To run the audit yourself, pass --keep.")?;
     }
 
-    let is_found = |line: &&String| {
-        disks.iter().filter(|disk| disk.held.contains(*line)).count() >= cluster.cluster().quorum()
-    };
+    summarize(out, &disks, &acknowledged, cluster.cluster().quorum())
+}
+
+/// Prints the summary. Fails if an acknowledged message is on too few disks, or in two slots.
+fn summarize(
+    out: &mut dyn Write,
+    disks: &[Disk],
+    acknowledged: &BTreeSet<String>,
+    quorum: usize,
+) -> Result<(), Error> {
+    let is_found =
+        |line: &&String| disks.iter().filter(|disk| disk.held.contains(*line)).count() >= quorum;
     let total = acknowledged.len();
     let found = acknowledged.iter().filter(is_found).count();
     let lost = total - found;
     // A mere vote does not count, because a retry may have left one in a different slot.
     let decided = disks.iter().flat_map(|disk| &disk.decided);
-    let duplicated = proof::duplicates(decided.chain(&acknowledged)).len();
+    let duplicated = proof::duplicates(decided.chain(acknowledged)).len();
     writeln!(
         out,
         "\nSummary: {total} acknowledged, {found} found on a majority of the disks, {lost} lost, \
@@ -116,4 +125,34 @@ fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Erro
         )?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a message on a minority of the disks counts as found, if a second slot of a message
+    /// goes unnoticed, or if a bad summary is no error.
+    #[test]
+    fn a_lost_or_duplicated_message_refutes_the_demo() {
+        let (message, copy) = ("0 0: message 0", "7 0: message 0");
+        let lines = |lines: &[&str]| BTreeSet::from_iter(lines.iter().map(|it| (*it).to_owned()));
+        let cases: [([&[&str]; 3], &str); 3] = [
+            ([&[message], &[message], &[]], "0 lost, 0 duplicated."),
+            ([&[message], &[], &[]], "1 lost, 0 duplicated."),
+            ([&[message], &[message], &[copy]], "0 lost, 1 duplicated."),
+        ];
+        for (contents, summary) in cases {
+            let disks = contents.map(|content| Disk {
+                store: Default::default(),
+                decided: lines(content),
+                held: lines(content),
+            });
+            let mut out = Vec::new();
+            let ended = summarize(&mut out, &disks, &lines(&[message]), 2);
+            let out = String::from_utf8(out).expect("text");
+            assert!(out.trim_end().ends_with(summary), "{out}");
+            assert_eq!(ended.is_ok(), summary == "0 lost, 0 duplicated.", "{out}");
+        }
+    }
 }

@@ -1,26 +1,16 @@
 //! Tests of `demo kill`, and of what all demos share.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use indelible::internals::apps::demo;
-use indelible::internals::apps::demo::{Error, kill};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
 use crate::support::processes::Process;
-use crate::support::{PROGRAM, Run, command, data, entries, indelible, test, until};
+use crate::support::{Run, data, entries, indelible, test, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("cli::demos::kill_runs_to_the_end_and_its_numbers_add_up", story),
-        test("cli::demos::kill_fails_if_a_message_is_lost", async || {
-            misread("/ 0: message 0$/d", " 1 lost, 0 duplicated.").await
-        }),
-        test("cli::demos::kill_fails_if_a_message_is_duplicated", async || {
-            misread("$a 999999 0: message 0", " 0 lost, 1 duplicated.").await
-        }),
         test("cli::demos::the_nodes_of_a_demo_reserve_no_disk_space", no_reserve),
     ]
 }
@@ -65,29 +55,6 @@ fn story() -> Result<(), Failed> {
     let rows: Vec<Vec<usize>> = table.lines().skip(1).map(numbers).collect();
     assert!(rows.len() == 5 && rows.iter().all(|row| row[0] + row[1] == row[2]), "{out}");
     assert!(rows.iter().filter(|row| row[2] == acknowledged).count() >= 3, "{out}");
-    Ok(())
-}
-
-/// Runs the demo with a program whose lists of messages pass through this script of `sed`. Fails
-/// if the summary does not come from the disks, or if a bad summary is no error.
-async fn misread(edit: &str, summary: &str) -> Result<(), Failed> {
-    let folder = data()?;
-    let program = folder.path().join("indelible");
-    let script = format!(
-        "#!/bin/sh\n[ \"$1\" = inspect ] && [ \"$3\" != --json ] || exec '{PROGRAM}' \"$@\"\n\
-         '{PROGRAM}' \"$@\" | sed '{edit}'\n"
-    );
-    // A file that this process has open for writing could be busy when it is executed.
-    command("tee", "").arg(&program).run_with(script)?.success()?;
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
-    let data = folder.path().to_owned();
-    let common = demo::Options { data, keep: false, program, commit: Default::default() };
-    let options = kill::Options { common, seed: 0, kills: 0 };
-    let mut out = Vec::new();
-    let ended = kill::play(&options, &mut out).await;
-    let out = String::from_utf8(out)?;
-    assert!(matches!(ended, Err(Error::Refuted(_))), "{ended:?}\n{out}");
-    assert!(out.trim_end().ends_with(summary), "{ended:?}\n{out}");
     Ok(())
 }
 
