@@ -1,4 +1,7 @@
-//! Tests that every report describes a corrupted log as it is now, before and after its repair.
+//! Tests that every report describes a corrupted store as it is now, before and after its repair.
+
+use std::fs;
+use std::path::PathBuf;
 
 use indelible::internals::tools::local::Ports;
 use indelible::paxos::NodeId;
@@ -8,7 +11,7 @@ use super::value;
 use crate::support::corruption::flip_bit;
 use crate::support::exit::DISK;
 use crate::support::http::get;
-use crate::support::{Run, TIMEOUT, TestCluster, test, until};
+use crate::support::{Run, TIMEOUT, TestCluster, entries, history, test, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -18,6 +21,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("operations::monitoring::repairs::are_reported_in_sled_mode", || {
             twice("--commit=sled")
         }),
+        test("operations::monitoring::repairs::of_the_other_files_are_reported", other_files),
     ]
 }
 
@@ -54,6 +58,43 @@ async fn twice(mode: &str) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Corrupts one file after the other. Fails if a start repairs one of them without counting that.
+async fn other_files() -> Result<(), Failed> {
+    let mut cluster = TestCluster::chat_alone(3, &["--snapshot-every=5"]).await?;
+    let ports = Ports::reserve(1)?;
+    cluster.set_flags_of(NODE, &[&format!("--http=127.0.0.1:{}", ports.port(0))]);
+    for number in 0..12 {
+        cluster.send(&format!("message-{number}\n"))?;
+    }
+    cluster.ready(TIMEOUT).await?;
+    let store = cluster.store(NODE);
+    until("the node has a snapshot", async || Ok(!history::snapshots(&store).is_empty())).await?;
+    // sled writes its index when it opens a file that already has data.
+    cluster.shut_down(NODE).await?;
+    cluster.restart(&[NODE]).await?;
+    check_reports(&cluster, ports.port(0), false).await?;
+
+    // The history after the newest snapshot needs no repair, because each start replays it.
+    let oldest_history = "archive/00000000000000000000";
+    for name in ["log/snap.", "log/conf", "cluster-id", oldest_history, "snapshots/"] {
+        cluster.shut_down(NODE).await?;
+        let (directory, prefix) = name.rsplit_once('/').unwrap_or((".", name));
+        let directory = store.join(directory);
+        let matches = |file: &PathBuf| {
+            file.file_name().is_some_and(|it| it.to_string_lossy().starts_with(prefix))
+        };
+        let file = entries(&directory)?.into_iter().filter(matches).max().ok_or(name)?;
+        let mut bytes = fs::read(&file)?;
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(&file, bytes)?;
+        cluster.restart(&[NODE]).await?;
+        let reported = check_reports(&cluster, ports.port(0), true).await;
+        reported.map_err(|failed| format!("{}: {failed:?}", file.display()))?;
+    }
+    Ok(())
+}
+
 fn check_tools(cluster: &TestCluster, status: i32) -> Result<(), Failed> {
     for tool in ["inspect", "inspect --entries", "inspect --records", "audit"] {
         let output = cluster.offline(&format!("{tool} node-1")).run()?.prints(status, "\n")?;
@@ -68,6 +109,11 @@ async fn check_start(cluster: &mut TestCluster, port: u16, repairs: bool) -> Res
     let before = warnings(cluster);
     cluster.restart(&[NODE]).await?;
     assert_eq!(warnings(cluster) > before, repairs, "{}", cluster.log(NODE));
+    check_reports(cluster, port, repairs).await
+}
+
+/// Waits until the node's metric and its alert show whether it has repaired a file.
+async fn check_reports(cluster: &TestCluster, port: u16, repairs: bool) -> Result<(), Failed> {
     until("the metric and the alert agree with the log", async || {
         let (_, page) = get(port, "/metrics")?;
         let count = value(&page, "indelible_repairs_total");
