@@ -52,11 +52,25 @@ const QUICK: &[&str] = &[
 
 /// Name prefixes of the tests that only the full tier runs.
 pub(crate) const FULL_ONLY: &[&str] = &[
-    // Firefox and WebKit. The other tests of the pages use Chromium.
+    // The chat room in browsers. `web::gateway` tests its server, and `cli::readme` its main job.
     "web::engines::",
+    "web::pages::",
+    // These wait for thousands of steps in the live view.
+    "web::live::a_frozen_view_outlasts_its_steps",
+    "web::live::a_key_event_outlasts_routine_steps",
+    // The HTTP API under faults, and its Python client.
+    "api::isolation::",
+    "api::python::",
+    "api::streams::",
+    "api::topics::conditions_hold_under_faults",
     // The deployment platforms.
     "network::hosts::compose::",
     "network::hosts::kubernetes::",
+    "network::hosts::systemd::",
+    "operations::packaging::rollout_",
+    // Polls across partitions, and replicas that restart each other. `services::polls` kills them.
+    "network::hosts::polls::",
+    "services::poll_supervisor::",
     // `consensus::views` runs the same steps on one host.
     "network::hosts::step_",
 ];
