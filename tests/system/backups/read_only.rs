@@ -12,12 +12,14 @@ use crate::support::{Run, TestCluster, command, until};
 const BACKUP: &str = "backup --from-store node-0 --to last.backup";
 
 /// The calls that only read, unless `openat` has one of the flags below.
-const READS: [&str; 12] = [
+const READS: [&str; 14] = [
     "execve",
     "openat",
     "statx",
     "newfstatat",
     "fstat",
+    "readlink",
+    "fadvise64",
     "getdents64",
     "fcntl",
     "flock",

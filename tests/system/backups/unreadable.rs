@@ -65,6 +65,11 @@ impl StateMachine for Incompatible {
         "chat"
     }
 
+    /// The other members activate the versions of their own service while this one is absent.
+    fn newest_version(&self) -> u32 {
+        4
+    }
+
     fn apply(&mut self, _: &mut Context<'_>, _: &[u8]) -> Vec<u8> {
         Vec::new()
     }

@@ -62,7 +62,7 @@ async fn bad_flags() -> Result<(), Failed> {
     for (store, status, text) in [
         ("plain", DISK, "plain: cannot create a store here: not a directory"),
         ("plain/below", DISK, "Not a directory"),
-        ("dangling", DISK, "dangling: cannot create a store here"),
+        ("dangling", DISK, "dangling is a symbolic link to gone, which is missing"),
         ("/proc/self/new", DISK, "cannot create a store here"),
         ("used", EXISTS, "choose a different directory"),
         ("new --ballast=1000000000000000000", DISK, "pass a smaller --ballast"),

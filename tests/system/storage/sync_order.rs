@@ -84,7 +84,7 @@ async fn taken_back() -> Result<(), Failed> {
     writer.say_long(40).await?;
     cluster.kill(NodeId(0));
     let trace = cluster.path("trace");
-    let options = "-s 1 -e trace=fsync,fadvise64,read";
+    let options = "-s 1 -e trace=fsync,fadvise64,pread64";
     let mut traced = Traced::start(&cluster, NodeId(0), options, &trace).await?;
     until("the node answers", async || Ok(cluster.status(NodeId(0)).await)).await?;
     traced.stop().await?;
@@ -97,7 +97,7 @@ async fn taken_back() -> Result<(), Failed> {
         let dropped = of("fadvise64");
         let after_a_sync = |drop: &&&Call| of("fsync").iter().any(|it| it.ended < drop.began);
         dropped.iter().find(after_a_sync).is_some_and(|drop| {
-            let (reads, ended) = (of("read"), drop.ended);
+            let (reads, ended) = (of("pread64"), drop.ended);
             reads.iter().any(|it| it.began > ended)
         })
     };

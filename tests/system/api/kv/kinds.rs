@@ -126,11 +126,14 @@ async fn http_types() -> Result<(), Failed> {
     assert_eq!(data(http, "").await?, json!([[5]]));
 
     let keyed = http.key("once");
-    keyed.with("Content-Type: text/plain").send("PUT /v1/kv/a", "[7]").await?.expect(204)?;
+    let as_text = keyed.with("Content-Type: text/plain");
+    as_text.send("PUT /v1/kv/a", "[7]").await?.expect(204)?;
     assert_eq!(data(http, "").await?, json!(["[7]"]));
     http.send("PUT /v1/kv/a", "[8").await?.expect(204)?;
-    keyed.send("PUT /v1/kv/a", "[7]").await?.expect(204)?;
-    keyed.send("PUT /v1/kv/a", "[9]").await?.fails("422 key_reused");
+    as_text.send("PUT /v1/kv/a", "[7]").await?.expect(204)?;
+    as_text.send("PUT /v1/kv/a", "[9]").await?.fails("422 key_reused");
+    // A retry must repeat the request, including its type.
+    keyed.send("PUT /v1/kv/a", "[7]").await?.fails("422 key_reused");
     assert_eq!(data(http, "").await?, json!(["[8"]));
     Ok(())
 }
