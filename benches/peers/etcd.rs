@@ -66,9 +66,7 @@ impl Etcd {
     /// Returns the member that reports itself as leader.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for member in 0..self.ports.len() {
-            let Ok(caller) = self.session(member).await else { continue };
-            let status = caller.call("/etcdserverpb.Maintenance/Status", &[]).await;
-            let Ok(status) = status else { continue };
+            let Ok(status) = self.status(member).await else { continue };
             // StatusResponse: 1 header, of which 2 is the member's id; 4 the leader's id.
             let own = field(&status, 1).and_then(|header| number(field(header, 2)?));
             if own.is_some() && own == field(&status, 4).and_then(number) {
@@ -76,6 +74,17 @@ impl Etcd {
             }
         }
         Err("no member leads".into())
+    }
+
+    /// Returns the revision of the last write that a member has applied.
+    pub(crate) async fn revision(&self, member: usize) -> Outcome<u64> {
+        let status = self.status(member).await?;
+        // StatusResponse: 1 header, of which 3 is the revision.
+        Ok(field(&status, 1).and_then(|header| number(field(header, 3)?)).ok_or("no revision")?)
+    }
+
+    async fn status(&self, member: usize) -> Outcome<Bytes> {
+        self.session(member).await?.call("/etcdserverpb.Maintenance/Status", &[]).await
     }
 
     pub(crate) async fn session(&self, member: usize) -> Outcome<Caller> {

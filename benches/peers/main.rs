@@ -26,6 +26,7 @@ mod nats;
 mod ours;
 mod plot;
 mod report;
+mod restart;
 mod servers;
 mod system;
 mod tables;
@@ -50,7 +51,7 @@ use tempfile::TempDir;
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The parts of the benchmark, with their subjects.
-const PARTS: [(&str, &str); 15] = [
+const PARTS: [(&str, &str); 17] = [
     ("tls", "writes of all sizes, with mutual TLS on every connection"),
     ("short", "writes of 256 bytes, beside a server that only echoes"),
     ("long", "writes of 4 KiB and 64 KiB"),
@@ -59,6 +60,8 @@ const PARTS: [(&str, &str); 15] = [
     ("far", "a round trip of 40 ms between nodes"),
     ("failover", "a leader that is killed, or falls silent"),
     ("failover-tls", "the same with mutual TLS"),
+    ("restart", "a follower that catches up, and a restart of all nodes"),
+    ("restart-more", "the same with mutual TLS, with five nodes, and with ten times the writes"),
     ("api", "keys, locks and watches through the gateway, beside etcd's gRPC"),
     ("api-far", "the same with a round trip of 40 ms between nodes"),
     ("api-snapshots", "the same for writes at a fixed rate, across snapshots"),
@@ -197,6 +200,13 @@ async fn run(
             return match part {
                 "failover" => failover::run(false, options, tables).await,
                 "failover-tls" => failover::run(true, options, tables).await,
+                "restart" => restart::run(restart::BASIC, options, tables).await,
+                "restart-more" => {
+                    for variant in restart::FURTHER {
+                        restart::run(variant, options, tables).await?;
+                    }
+                    Ok(())
+                }
                 "api" | "api-far" | "api-snapshots" => api::run(part, options).await,
                 "disks" => alone::slow_disks(options).await,
                 "depth" => alone::depth(options).await,

@@ -119,7 +119,7 @@ impl Server {
         Ok(())
     }
 
-    fn kill(&mut self) -> Outcome<()> {
+    pub(crate) fn kill(&mut self) -> Outcome<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
@@ -139,14 +139,20 @@ pub(crate) fn ids(servers: &[Server]) -> Vec<u32> {
 
 /// Tries again until it works, or 90 seconds are over.
 pub(crate) async fn retry<T, F: Future<Output = Outcome<T>>>(
+    attempt: impl FnMut() -> F,
+) -> Outcome<T> {
+    retry_every(Duration::from_millis(100), attempt).await
+}
+
+/// Like [`retry`], with this pause between the attempts.
+pub(crate) async fn retry_every<T, F: Future<Output = Outcome<T>>>(
+    pause: Duration,
     mut attempt: impl FnMut() -> F,
 ) -> Outcome<T> {
     let until = Instant::now() + Duration::from_secs(90);
     loop {
         match attempt().await {
-            Err(_) if Instant::now() < until => {
-                tokio::time::sleep(Duration::from_millis(100)).await
-            }
+            Err(_) if Instant::now() < until => tokio::time::sleep(pause).await,
             ended => return ended,
         }
     }

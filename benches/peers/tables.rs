@@ -51,7 +51,7 @@ impl Tables {
         faults.sort_unstable();
         faults.dedup();
         if !faults.is_empty() {
-            self.print_heading("gap in the writes of 64 clients (median)");
+            self.print_heading("time to recover (median)");
         }
         for fault in faults {
             self.print_line(fault, |system| {

@@ -104,16 +104,27 @@ fn tls_settings(port: u16, certs: &Path) -> String {
 
 impl ZooKeeper {
     pub(crate) async fn leader(&self) -> Outcome<usize> {
-        for (member, port) in self.plain_ports.iter().enumerate() {
-            let Ok(mut stream) = TcpStream::connect(("127.0.0.1", *port)).await else { continue };
-            stream.write_all(b"srvr").await?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await?;
-            if answer.contains("Mode: leader") {
+        for member in 0..self.plain_ports.len() {
+            if self.status(member).await.is_ok_and(|status| status.contains("Mode: leader")) {
                 return Ok(member);
             }
         }
         Err("no server leads".into())
+    }
+
+    /// Returns the id of the last transaction that a server has applied.
+    pub(crate) async fn last_transaction(&self, member: usize) -> Outcome<u64> {
+        let status = self.status(member).await?;
+        let zxid = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
+        Ok(u64::from_str_radix(zxid.ok_or("the server is not serving")?, 16)?)
+    }
+
+    async fn status(&self, member: usize) -> Outcome<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.plain_ports[member])).await?;
+        stream.write_all(b"srvr").await?;
+        let mut status = String::new();
+        stream.read_to_string(&mut status).await?;
+        Ok(status)
     }
 
     pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
