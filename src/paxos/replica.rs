@@ -686,3 +686,41 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::config::Timing;
+    use crate::paxos::doubles::NullWal;
+    use crate::paxos::durable::{Persister, Record};
+    use crate::paxos::members::{Change, MemberEntry};
+
+    /// Fails if a node asks only the voters for the slots that its log has lost.
+    #[test]
+    fn a_corrupted_log_is_requested_from_a_learner_too() {
+        let config = Config::new(NodeId(0), Incarnation(1), 2, Timing::from_election(40));
+        let learner = MemberEntry {
+            id: NodeId(2),
+            address: Bytes::new(),
+            is_witness: false,
+            votes: false,
+            store: Incarnation(1),
+        };
+        let members = Members::first(&config).after(&Change::Learn(learner)).expect("a new ID");
+        let state = AcceptorState::replay([
+            Record::Members { at: Slot(0), members },
+            Record::Lost { below: Slot(3), promised: None, accepted_in: None, pledges: 0 },
+            Record::Decided(Slot(3)),
+        ]);
+        let mut replica = Replica::recover(config, state);
+        let mut persister = Persister::new(NullWal);
+        let mut asked = BTreeSet::new();
+        for _ in 0..400 {
+            let effects = replica.step(Input::Tick { elapsed: 1 });
+            let released = persister.persist(effects).expect("no disk");
+            let is_request = |sent: &&Envelope| matches!(sent.message, Message::CatchUpAsk(_));
+            asked.extend(released.messages().iter().filter(is_request).map(|sent| sent.to));
+        }
+        assert_eq!(asked, [NodeId(1), NodeId(2)].into());
+    }
+}

@@ -343,7 +343,6 @@ mod tests {
         let cases = [
             (7_303_412, "a stranger stops one of four founders while another still waits for it"),
             (7_310_192, "both replicas stall at a truncation, and one has lost history for good"),
-            (7_313_338, "only a learner has a slot that the logs of both voters have lost"),
         ];
         for (seed, situation) in cases {
             assert_eq!(run_many(seed..seed + 1, None, |_| true).failed, None, "{situation}");
