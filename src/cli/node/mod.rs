@@ -157,7 +157,8 @@ pub(super) struct RunArgs {
     margin_slots: u64,
     /// Maximum size of the in-memory log, in bytes. If commands are large, the node stays within
     /// this limit by taking snapshots more often and keeping fewer slots. With the default, a node
-    /// uses less than 250 MiB of memory. Use the same value on all members
+    /// uses less than 250 MiB of memory (320 MiB with `--commit sled`). Use the same value on all
+    /// members
     #[arg(long, env = "INDELIBLE_LOG_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = LOG_BYTES)]
     #[arg(value_parser = clap::value_parser!(u64).range(1 << 20..))]
