@@ -244,7 +244,7 @@ impl<'a> Scanner<'a> {
             if at + FRAME_HEADER_BYTES_MAX >= self.segment_bytes as usize {
                 return;
             }
-            self.add_hole(position, is_unreadable);
+            self.add_broken_frame(position..start + end as u64, is_unreadable);
             if doubtful_from.is_none()
                 && let Some(frame) = frame.filter(Frame::has_confirmed_length)
             {
@@ -323,8 +323,18 @@ impl<'a> Scanner<'a> {
     }
 
     fn add_hole(&mut self, position: u64, is_unreadable: bool) {
-        // The first write after a start can tear the last padding that the index covers.
-        let is_indexed = position + PADDING_FRAME_BYTES_MAX < self.index.end;
+        self.add_broken_frame(position..position, is_unreadable);
+    }
+
+    /// Adds the hole of a frame with these positions, which are empty if its header is lost.
+    fn add_broken_frame(&mut self, frame: Range<u64>, is_unreadable: bool) {
+        let position = frame.start;
+        // The first write after a start can tear the last block that the index covers. That block
+        // normally holds a padding. After a torn flush, it holds the end of a frame of any length.
+        // No padding follows that frame, so its flush was never acknowledged before that start.
+        let last_block = self.index.end.saturating_sub(BLOCK_BYTES as u64 - 1)..=self.index.end;
+        let is_indexed =
+            position + PADDING_FRAME_BYTES_MAX < self.index.end && !last_block.contains(&frame.end);
         let was_durable = position / self.segment_bytes < self.oldest_tearable;
         let is_damage = is_unreadable || is_indexed || was_durable;
         let hole = Hole { position, is_damage, is_unreadable };

@@ -4,6 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::salvaged::vote;
 use super::{TestStore, accepted, state};
 use crate::paxos::Wal;
 use crate::storage::wal::device::BLOCK_BYTES;
@@ -56,4 +57,38 @@ fn a_torn_first_write_after_a_start_is_refused_or_harmless() {
         Ok(mut store) => assert_eq!(store.load().expect("loads"), state(&commits)),
         Err(error) => assert!(matches!(error, Error::Damaged { .. }), "{error}"),
     }
+}
+
+/// A power cut takes the padding of a long commit. sled then continues in the last block of that
+/// commit, and a second power cut tears that block. Fails if the store is refused although the
+/// start was interrupted, or accepted although the start was completed and has adopted the commit.
+#[test]
+fn a_torn_start_after_a_torn_flush_loses_only_that_flush() {
+    let acknowledged: Vec<_> = (0..3).map(|n| accepted(1, n, 100)).collect();
+    let case = TestStore::fresh();
+    let mut store = case.open().expect("opens");
+    store.set_commit_mode(CommitMode::Sled).expect("set");
+    acknowledged.iter().for_each(|records| store.commit(records).expect("committed"));
+    store.settle().expect("settled");
+    let mark = fs::read(case.file("high-water")).expect("read");
+    let message = [vec![b'x'; 10 * BLOCK_BYTES], b"the end".to_vec()].concat();
+    store.commit(&vote(3, message)).expect("committed");
+    let case = case.copy();
+    fs::write(case.file("high-water"), &mark).expect("written");
+
+    let db = case.file("log/db");
+    let zero_from = |at: usize| {
+        let mut bytes = fs::read(&db).expect("read");
+        bytes[at..].fill(0);
+        fs::write(&db, bytes).expect("written");
+    };
+    let end = memchr::memmem::find(&fs::read(&db).expect("read"), "the end").expect("in sled");
+    // A few bytes of the commit follow the message.
+    zero_from(end + 100);
+    assert_eq!(case.open().expect("opens").load().expect("loads").end().0, 4);
+    zero_from(end / BLOCK_BYTES * BLOCK_BYTES);
+    case.damage();
+
+    fs::write(case.file("high-water"), mark).expect("written");
+    assert_eq!(case.open().expect("opens").load().expect("loads"), state(&acknowledged));
 }
