@@ -267,7 +267,7 @@ impl Terminal {
     }
 }
 
-/// What a process does with signals. Bit 0 is signal 1.
+/// The signal masks of a process. Bit 0 is signal 1.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Masks {
     ignored: u64,

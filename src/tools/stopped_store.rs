@@ -89,7 +89,8 @@ impl StoppedStore {
         storage: Storage<Contents, ReadOnlyArchive>,
         service: &'static ServiceSpec,
     ) -> Result<StoppedStore, Error> {
-        let (log, files) = (storage.wal.state(), storage.stored(Pace::NEVER)?);
+        let log = storage.wal.state();
+        let files = storage.stored(Pace::NEVER)?;
         let is_dropped = node::has_dropped_state(&log, &storage.shelf, &files.snapshots)?;
         let initial = || Executor::new((service.machine)());
         let (executor, state) = match node::replay(&log, files, (service.machine)()) {
@@ -194,7 +195,8 @@ mod tests {
     #[test]
     fn commands_after_a_gap_are_only_held() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (path, identity) = (folder.path(), Identity::of_first_store("room", NodeId(0)));
+        let path = folder.path();
+        let identity = Identity::of_first_store("room", NodeId(0));
         Store::format(path, &identity, wal::Options { ballast_bytes: 0 }).expect("a store");
         let mut log = Store::open(path).expect("opens");
         for (slot, number) in (0..).zip([0, 1_111_111, 2, 2]) {

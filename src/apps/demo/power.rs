@@ -273,7 +273,8 @@ mod tests {
     #[test]
     fn a_loss_names_only_the_missing_records() {
         let accepted = |round, first, count| {
-            let (ballot, first) = (testing::ballot(round, 0), Slot(first));
+            let ballot = testing::ballot(round, 0);
+            let first = Slot(first);
             Record::Accepted(Run {
                 ballot,
                 after: first,

@@ -76,7 +76,7 @@ pub struct Options {
     pub keep: bool,
     /// The path of this crate's binary.
     pub program: PathBuf,
-    /// The storage backend of the nodes' write-ahead logs.
+    /// The commit mode of the nodes' write-ahead logs.
     pub commit: CommitMode,
     /// The log filter of nodes and clients. The logs go into the run's folder.
     pub log: String,

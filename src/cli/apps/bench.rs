@@ -117,7 +117,7 @@ pub(crate) struct BenchArgs {
     lossy: LossArgs,
 }
 
-/// What the result of a `--local` run adds to the measurements of the clients.
+/// The details that a `--local` run adds to the measurements of the clients.
 #[derive(Default)]
 struct Details {
     /// The line before the clients' result.
@@ -177,7 +177,8 @@ impl BenchArgs {
             return Err("--restart follower: a cluster of one node has no follower".to_owned());
         }
         if *self.down >= self.measured_time() {
-            let (down, seconds) = (self.down, self.seconds);
+            let down = self.down;
+            let seconds = self.seconds;
             return Err(format!("--down {down}: must be shorter than --seconds {seconds}"));
         }
         if self.size < MESSAGE_BYTES_MIN {
@@ -267,7 +268,8 @@ async fn run_load(
     history: Option<Arc<History>>,
     interruption: &CancellationToken,
 ) -> Result<Tally, Failure> {
-    let (warm_up, measure) = (args.warm_up(), args.measured_time());
+    let warm_up = args.warm_up();
+    let measure = args.measured_time();
     let amount = Amount::Time { warm_up, measure };
     // Only admins may send under a name other than the name in their certificate.
     let name = tls::installed(&cluster.identity()).map_or("bench".to_owned(), |tls| tls.name());

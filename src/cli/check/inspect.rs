@@ -125,7 +125,8 @@ fn print_json(
     replay: &Replay,
 ) -> io::Result<()> {
     let Replay { service, log: state, executor, .. } = replay;
-    let (identity, recovery) = (store.identity(), store.recovery());
+    let identity = store.identity();
+    let recovery = store.recovery();
     let decided = replay.decided();
     let accepted = state.votes(decided).map(|(slot, vote)| {
         json!({
@@ -162,7 +163,8 @@ fn print_text(
     replay: &Replay,
 ) -> io::Result<()> {
     let Replay { service, log: state, executor, .. } = replay;
-    let (identity, recovery) = (store.identity(), store.recovery());
+    let identity = store.identity();
+    let recovery = store.recovery();
     let decided = replay.decided();
     let promised = state.promised().map_or("nothing".to_owned(), |b| format!("ballot {b}"));
     let cluster = cluster.replace(crate::cluster::ALL_SUFFIX, " (all services)");

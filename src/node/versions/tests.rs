@@ -200,7 +200,8 @@ fn the_floor_is_active_before_the_first_request() {
             outputs.extend(node.handle(batch, &mut cluster.messages).expect("no error"));
         }
     }
-    let (mut replies, mut answers) = (Vec::new(), Vec::new());
+    let mut replies = Vec::new();
+    let mut answers = Vec::new();
     for output in outputs {
         match output {
             Output::Reply { outcome: Outcome::Applied(reply), .. } => replies.push(reply),

@@ -21,7 +21,7 @@ use crate::paxos::durable::{AcceptorState, Effects};
 use crate::paxos::message::Recall;
 use crate::paxos::replica::Replica;
 
-/// What a node knows about its own restart, and about those of its peers.
+/// A node's knowledge of its own restart, and of those of its peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Restarts {
     /// The owner of the promise with which this node has started, if the rules above apply.

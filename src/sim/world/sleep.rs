@@ -69,7 +69,10 @@ impl World {
     /// Returns the check for a turn whose only input is a tick before the node's deadline.
     pub(super) fn early_tick(&self, node: NodeId, inputs: &[NodeInput]) -> Option<EarlyTick> {
         let [NodeInput::Tick { elapsed, .. }] = inputs else { return None };
-        let running = self.cluster.running(node).filter(|_| self.has_sleeping_nodes)?;
+        if !self.has_sleeping_nodes {
+            return None;
+        }
+        let running = self.cluster.running(node)?;
         let left_ms = running.idle_ms().saturating_sub(*elapsed);
         (left_ms > 0).then(|| EarlyTick { left_ms, view: running.replica().view() })
     }

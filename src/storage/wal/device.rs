@@ -171,7 +171,8 @@ impl Device for OsDevice {
     }
 
     fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>> {
-        let (file, length) = (self.open_to_read()?, self.tail_bytes()?);
+        let file = self.open_to_read()?;
+        let length = self.tail_bytes()?;
         let mut area = Blocks::default();
         let mut unreadable = Vec::new();
         for start in (0..length).step_by(AREA_BYTES) {

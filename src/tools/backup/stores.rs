@@ -263,7 +263,8 @@ impl Stores {
     /// If the cluster has another name or another service.
     pub fn of_cluster(mut self, cluster: &Cluster) -> Result<Stores, StoresError> {
         self.assume(cluster.identity());
-        let (found, given) = (self.cluster.as_str(), cluster.identity());
+        let found = self.cluster.as_str();
+        let given = cluster.identity();
         if found != given {
             let mismatch = describe_mismatch(found, &given);
             let line = format!("the stores belong to cluster {mismatch}");
@@ -446,7 +447,8 @@ impl Stores {
             for (slot, bytes) in open(folder).and_then(|it| it.stored().ok()).unwrap_or_default() {
                 let Ok(Some((head, _))) = decode_head(&bytes) else { continue };
                 let stores = Arc::clone(&stores);
-                let (base, named) = (head.base(), head.archive);
+                let base = head.base();
+                let named = head.archive;
                 let mut archive = CombinedArchive { own: open(folder)?, base, named, stores };
                 archive.set_hash_switch(head.hash_switch());
                 archive.skip_lost(head.archive);
@@ -676,7 +678,8 @@ fn snapshots_in(
     stores: &Arc<[ReadOnlyArchive]>,
 ) -> Result<Vec<StoredFiles>, ArchiveError> {
     let files = |(base, named), snapshots| {
-        let (own, stores) = (archive.clone(), Arc::clone(stores));
+        let own = archive.clone();
+        let stores = Arc::clone(stores);
         let archive = Box::new(CombinedArchive { own, base, named, stores });
         StoredFiles { archive, snapshots, pace: Pace::NEVER }
     };

@@ -37,7 +37,7 @@ pub struct Restart {
     log_bytes: usize,
 }
 
-/// What a node has logged about its recovery.
+/// The figures that a node has logged about its recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecoveryLog {
     /// The number of records that the node has read from its write-ahead log.

@@ -38,7 +38,8 @@ pub(super) async fn measure(nodes: u16, args: &BenchArgs) -> Result<(), Failure>
     };
     ready?;
 
-    let (listed, history) = (cluster.cluster().clone(), Arc::new(History::default()));
+    let listed = cluster.cluster().clone();
+    let history = Arc::new(History::default());
     let began = Instant::now();
     let load_failed = interruption.child_token();
     let loading = async {

@@ -140,7 +140,8 @@ async fn read_log(
     let failed = |error| local::Error::NotReady(node, format!("did not return its log: {error}"));
     let end = probe.status().await.map_err(failed)?.applied;
     let message_of = table::of(cluster.cluster()).message_of_entry;
-    let (mut log, mut next) = (Vec::new(), Slot(0));
+    let mut log = Vec::new();
+    let mut next = Slot(0);
     while next < end {
         let page = probe.page_of_any_size(next).await.map_err(failed)?;
         let entries = page.entries.iter();

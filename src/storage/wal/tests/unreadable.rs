@@ -59,7 +59,8 @@ fn any_other_unreadable_block_of_the_tail_is_overwritten() {
     let killed = killed_with_lagging_mark();
     let stopped = killed.copy();
     drop(stopped.open().expect("opens"));
-    let (middle, unused) = (killed.offset_of("tail", 4), AREA_BYTES - 1);
+    let middle = killed.offset_of("tail", 4);
+    let unused = AREA_BYTES - 1;
     for (original, at, lost) in [(&killed, middle, 1), (&killed, unused, 0), (&stopped, 0, 0)] {
         let case = original.copy();
         case.spoil("tail", at);

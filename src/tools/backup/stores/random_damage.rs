@@ -140,7 +140,8 @@ fn intact_stores(kind: Kind) -> [Files; 3] {
         stores.back_up(Counter::default, &backup).expect("a backup");
     }
     [0, 1, 2].map(|node| {
-        let (name, end) = (format!("s{node}"), ENDS[usize::from(node)]);
+        let name = format!("s{node}");
+        let end = ENDS[usize::from(node)];
         if kind.age != Age::Restored {
             return run_node(&format(&name, node), node, 0..end, kind);
         }
@@ -210,11 +211,13 @@ fn check_seed(rng: &mut Rng, intact: &[Files; 3]) -> bool {
     rng.shuffle(&mut nodes);
     nodes.truncate(rng.usize(1..=3));
     let mut anywhere = |odds: u8| (rng.u8(..odds) == 0).then(|| rng.u64(..ENDS[0]));
-    let (in_all_logs, in_all_histories) = (anywhere(2), anywhere(3));
+    let in_all_logs = anywhere(2);
+    let in_all_histories = anywhere(3);
     let has_lost_identities = rng.u8(..6) == 0;
     println!("slot {in_all_logs:?} of all logs, and slot {in_all_histories:?} of all histories");
     let folder = tempfile::tempdir().expect("a folder");
-    let (mut paths, mut stores) = (Vec::new(), Vec::new());
+    let mut paths = Vec::new();
+    let mut stores = Vec::new();
     for node in nodes {
         let mut files = intact[node].clone();
         in_all_logs.inspect(|slot| corrupt_command(&mut files, &["tail", "log/db"], *slot));

@@ -185,7 +185,8 @@ fn a_restore_frees_the_old_state_first() {
 /// The nodes check the right to a query by its bytes. Fails if they misread its number.
 #[test]
 fn the_lists_of_names_are_recognized() {
-    let (after, from) = (Bytes::new, Slot(0));
+    let after = Bytes::new;
+    let from = Slot(0);
     for (query, lists_names) in [
         (Query::Names { after: after() }, true),
         (Query::NameRows { after: after() }, true),
