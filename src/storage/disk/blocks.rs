@@ -113,7 +113,7 @@ impl Blocks {
 
     /// Whether any of these bytes is in an unreadable block.
     pub(crate) fn is_unreadable(&self, bytes: Range<usize>) -> bool {
-        self.unreadable.iter().any(|block| *block < bytes.end && block + BLOCK_BYTES > bytes.start)
+        overlap(&self.unreadable, bytes)
     }
 }
 
@@ -121,6 +121,11 @@ impl From<Vec<u8>> for Blocks {
     fn from(bytes: Vec<u8>) -> Blocks {
         Blocks { bytes, unreadable: Vec::new() }
     }
+}
+
+/// Whether any of these bytes is in one of the blocks at these offsets.
+pub(crate) fn overlap(blocks: &[usize], bytes: Range<usize>) -> bool {
+    blocks.iter().any(|block| *block < bytes.end && block + BLOCK_BYTES > bytes.start)
 }
 
 /// Returns `false` if the disk fails each attempt to read these bytes.

@@ -43,8 +43,19 @@ pub(super) trait Device: Debug + Send {
     /// Opens the tail file. Each call returns a separate file descriptor.
     fn open_tail(&self) -> io::Result<Arc<dyn TailFile>>;
 
-    /// Syncs the tail file and reads it from the disk, not from the page cache.
-    fn read_tail(&self) -> io::Result<Blocks>;
+    /// Syncs the tail file and reads it from the disk, not from the page cache. Passes one area at
+    /// a time to `visit`, with its offset, because the memory for a whole ring is slow to allocate.
+    fn read_areas(&self, visit: &mut dyn FnMut(usize, &Blocks)) -> io::Result<()>;
+
+    /// Like [`read_areas`](Device::read_areas), but returns the whole file.
+    fn read_tail(&self) -> io::Result<Blocks> {
+        let mut content = Blocks::from(Vec::with_capacity(self.tail_bytes()?));
+        self.read_areas(&mut |start, area| {
+            content.bytes.extend_from_slice(&area.bytes);
+            content.unreadable.extend(area.unreadable.iter().map(|at| start + at));
+        })?;
+        Ok(content)
+    }
 
     /// Returns the offsets of the tail file's unreadable blocks, without keeping its content.
     fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>>;
@@ -116,11 +127,17 @@ impl OsDevice {
         self.create(bytes, PIECE_BYTES)
     }
 
-    fn open_to_read(&self) -> io::Result<File> {
+    fn visit_areas(&self, visit: &mut dyn FnMut(usize, &Blocks)) -> io::Result<()> {
         let file = File::open(&self.tail)?;
         // Without read-ahead, Linux caches the file page by page.
         rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
-        Ok(file)
+        let length = file.metadata()?.len() as usize;
+        let mut area = Blocks::default();
+        for start in (0..length).step_by(AREA_BYTES) {
+            area.fill(&file, start as u64..length.min(start + AREA_BYTES) as u64)?;
+            visit(start, &area);
+        }
+        Ok(())
     }
 
     fn create(&self, bytes: usize, piece_bytes: usize) -> io::Result<()> {
@@ -161,24 +178,20 @@ impl Device for OsDevice {
         Ok(Arc::new(OpenOptions::new().read(true).write(true).open(&self.tail)?))
     }
 
-    fn read_tail(&self) -> io::Result<Blocks> {
+    fn read_areas(&self, visit: &mut dyn FnMut(usize, &Blocks)) -> io::Result<()> {
         // A killed process may have left a record that is not synced, and a failed sync one that
         // only the page cache has. The node relies on each record read here, so it must be durable.
         if !self.is_read_only {
             sync::drop_cache(&self.tail)?;
         }
-        Blocks::of_file(&self.open_to_read()?, u64::MAX)
+        self.visit_areas(visit)
     }
 
     fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>> {
-        let file = self.open_to_read()?;
-        let length = self.tail_bytes()?;
-        let mut area = Blocks::default();
         let mut unreadable = Vec::new();
-        for start in (0..length).step_by(AREA_BYTES) {
-            area.fill(&file, start as u64..length.min(start + AREA_BYTES) as u64)?;
+        self.visit_areas(&mut |start, area| {
             unreadable.extend(area.unreadable.iter().map(|at| start + at));
-        }
+        })?;
         Ok(unreadable)
     }
 

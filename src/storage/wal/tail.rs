@@ -28,6 +28,7 @@
 //! log is refused if such a block lies where the next record could be. Any other unreadable block
 //! is at worst a gap, and is overwritten with zeros before the first commit.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,7 @@ use std::sync::Arc;
 
 use super::device::{AREA_BYTES, BLOCK_BYTES, Device, OsDevice, TailFile, write_zeros};
 use super::error::Error;
-use crate::storage::disk::blocks::Blocks;
+use crate::storage::disk::blocks::{self, Blocks};
 use crate::storage::disk::repairs;
 
 const LOG_TARGET: &str = "indelible::wal::journal";
@@ -119,7 +120,7 @@ pub(super) struct TailRecord {
     pub(super) values: Vec<(ValueLocation, Vec<u8>)>,
 }
 
-/// What a start finds in the tail.
+/// The content of the tail at a start.
 #[derive(Debug)]
 pub(super) struct TailContent {
     /// The complete records, sorted by sequence number.
@@ -130,6 +131,15 @@ pub(super) struct TailContent {
     pub(super) has_torn_record: bool,
     /// The offsets of the unreadable blocks.
     pub(super) unreadable: Vec<usize>,
+}
+
+/// A search for the records of the fill `from` and of later fills.
+struct Search {
+    area_bytes: usize,
+    from: Fill,
+    records: Vec<TailRecord>,
+    /// The headers that name the run, by their file offsets. Their records may be incomplete.
+    headers: BTreeMap<usize, [u8; HEADER_BYTES]>,
 }
 
 impl ValueLocation {
@@ -326,29 +336,34 @@ pub(super) fn create_in_pieces(path: &Path) -> Result<(), Error> {
 /// Reads the complete records of the fill `from` and of later fills.
 pub(super) fn read(device: &dyn Device, from: Fill) -> Result<TailContent, Error> {
     let path = device.tail_path();
-    let content = match device.read_tail() {
+    let mut search = Search::new(device.area_bytes(), from);
+    let mut unreadable = Vec::new();
+    let read = device.read_areas(&mut |start, area| {
+        search.add_area(&area.bytes, start);
+        unreadable.extend(area.unreadable.iter().map(|at| start + at));
+    });
+    match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // The file is durable before any signpost is written, so no crash explains this.
             return Err(Error::damaged(path, "this write-ahead log file is missing"));
         }
-        content => content.map_err(|error| Error::io(path, error))?,
-    };
-    let area_bytes = device.area_bytes();
-    let records = records(&content.bytes, area_bytes, from);
+        read => read.map_err(|error| Error::io(path, error))?,
+    }
+    let Search { area_bytes, records, headers, .. } = search.finish();
     let after = |last: &TailRecord| Position { fill: last.fill, used: last.end };
     // The signpost is written before the first record, so its fill may be empty after a crash.
     let end = records.last().map_or(Position { fill: from, used: 0 }, after);
     let mut has_torn_record = false;
     for Position { fill, used } in end.next_places(area_bytes) {
         let at = fill.area() * area_bytes + used;
-        let header = content.bytes.get(at..at + HEADER_BYTES);
-        let header = header.filter(|header| fill_of(header, fill) == Some(fill));
+        let header = headers.get(&at).filter(|header| fill_of(*header, fill) == Some(fill));
         has_torn_record |= header.is_some();
-        if content.is_unreadable(at..at + record_bytes(header.unwrap_or_default())) {
+        let length = header.map_or(HEADER_BYTES, |header| record_bytes(header));
+        if blocks::overlap(&unreadable, at..at + length) {
             return Err(Error::damaged(path, UNREADABLE_END));
         }
     }
-    Ok(TailContent { records, end, has_torn_record, unreadable: content.unreadable })
+    Ok(TailContent { records, end, has_torn_record, unreadable })
 }
 
 /// Whether an unreadable block may hold a record after these, in a ring of unknown size and fill.
@@ -375,21 +390,47 @@ fn fill_of(header: &[u8], from: Fill) -> Option<Fill> {
 
 /// Returns the complete records of the fill `from` and of later fills, sorted by sequence number.
 pub(super) fn records(content: &[u8], area_bytes: usize, from: Fill) -> Vec<TailRecord> {
-    let mut records = Vec::new();
-    for (index, area) in content.chunks(area_bytes).enumerate().take(from.areas()) {
+    let mut search = Search::new(area_bytes, from);
+    for (index, area) in content.chunks(area_bytes).enumerate() {
+        search.add_area(area, index * area_bytes);
+    }
+    search.finish().records
+}
+
+impl Search {
+    fn new(area_bytes: usize, from: Fill) -> Search {
+        Search { area_bytes, from, records: Vec::new(), headers: BTreeMap::new() }
+    }
+
+    /// Searches the area that begins at the file offset `start`.
+    fn add_area(&mut self, area: &[u8], start: usize) {
+        if start >= self.from.areas() * self.area_bytes {
+            return;
+        }
         let mut at = 0;
-        while at < area.len() {
-            let record = parse(&area[at..], index * area_bytes + at, from);
+        while let Some(skipped) = area.get(at..).and_then(|rest| find_run(rest, self.from.run)) {
+            at += skipped;
+            self.headers.extend(area[at..].first_chunk().map(|header| (start + at, *header)));
+            let record = parse(&area[at..], start + at, self.from);
             // The search goes on after invalid bytes. Damage before the last record then shows as a
             // gap in the numbers, and is not taken for the torn end of the log.
             let length = record.as_ref().map_or(1, |record| record.end);
             at = (at + length).next_multiple_of(OLD_ALIGNMENT);
-            records.extend(record.map(|record| TailRecord { end: at, ..record }));
+            self.records.extend(record.map(|record| TailRecord { end: at, ..record }));
         }
     }
-    // The ring wraps, so the order in the file is not the order of the commits.
-    records.sort_unstable_by_key(|record| record.first);
-    records
+
+    fn finish(mut self) -> Search {
+        // The ring wraps, so the order in the file is not the order of the commits.
+        self.records.sort_unstable_by_key(|record| record.first);
+        self
+    }
+}
+
+/// Returns the offset of the first header that names this run, whether or not it is valid.
+fn find_run(bytes: &[u8], run: u64) -> Option<usize> {
+    let (words, _) = bytes.get(8..)?.as_chunks::<OLD_ALIGNMENT>();
+    words.iter().position(|word| *word == run.to_le_bytes()).map(|at| at * OLD_ALIGNMENT)
 }
 
 /// Returns the id of the newest run in the `content` of the tail file, unless damage hides it.

@@ -367,11 +367,17 @@ impl Device for Machine {
         Ok(Arc::new(OpenFile { machine: self.clone(), reported }))
     }
 
-    fn read_tail(&self) -> io::Result<Blocks> {
+    fn read_areas(&self, visit: &mut dyn FnMut(usize, &Blocks)) -> io::Result<()> {
         self.open_tail()?.sync()?;
+        let area_bytes = self.area_bytes();
         let state = &mut *self.state();
         state.cache.clone_from(&state.disk);
-        Ok(Blocks { bytes: state.cache.clone(), unreadable: state.unreadable.clone() })
+        for (bytes, start) in state.cache.chunks(area_bytes).zip((0..).step_by(area_bytes)) {
+            let offsets = state.unreadable.iter().filter_map(|at| at.checked_sub(start));
+            let unreadable = offsets.filter(|at| *at < bytes.len()).collect();
+            visit(start, &Blocks { bytes: bytes.to_vec(), unreadable });
+        }
+        Ok(())
     }
 
     fn find_unreadable_blocks(&self) -> io::Result<Vec<usize>> {
