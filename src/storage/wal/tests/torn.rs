@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::salvaged::vote;
+use super::salvaged::{vote, votes};
 use super::{TestStore, accepted, state};
 use crate::paxos::Wal;
 use crate::storage::wal::device::BLOCK_BYTES;
@@ -64,7 +64,7 @@ fn a_torn_first_write_after_a_start_is_refused_or_harmless() {
 /// start was interrupted, or accepted although the start was completed and has adopted the commit.
 #[test]
 fn a_torn_start_after_a_torn_flush_loses_only_that_flush() {
-    let acknowledged: Vec<_> = (0..3).map(|n| accepted(1, n, 100)).collect();
+    let acknowledged = votes(0..3, 100);
     let case = TestStore::fresh();
     let mut store = case.open().expect("opens");
     store.set_commit_mode(CommitMode::Sled).expect("set");
@@ -82,7 +82,7 @@ fn a_torn_start_after_a_torn_flush_loses_only_that_flush() {
         bytes[at..].fill(0);
         fs::write(&db, bytes).expect("written");
     };
-    let end = memchr::memmem::find(&fs::read(&db).expect("read"), "the end").expect("in sled");
+    let end = memchr::memmem::find(&fs::read(&db).expect("read"), b"the end").expect("in sled");
     // A few bytes of the commit follow the message.
     zero_from(end + 100);
     assert_eq!(case.open().expect("opens").load().expect("loads").end().0, 4);
