@@ -83,8 +83,8 @@ fn a_torn_start_after_a_torn_flush_loses_only_that_flush() {
         fs::write(&db, bytes).expect("written");
     };
     let end = memchr::memmem::find(&fs::read(&db).expect("read"), b"the end").expect("in sled");
-    // A few bytes of the commit follow the message.
-    zero_from(end + 100);
+    // The message ends the commit, and the padding follows.
+    zero_from(end + b"the end".len());
     assert_eq!(case.open().expect("opens").load().expect("loads").end().0, 4);
     zero_from(end / BLOCK_BYTES * BLOCK_BYTES);
     case.damage();
