@@ -39,7 +39,7 @@ impl AcceptedLog {
 /// The condition of sled's file.
 #[derive(Debug)]
 pub(super) enum Condition {
-    /// sled may open the file, and must then find these values.
+    /// sled may open the file unless its index is ahead, and must then find these values.
     Intact { values: Vec<(u64, Bytes)>, is_index_ahead: bool },
     /// The values were salvaged, and sled must not open the file.
     Damaged,

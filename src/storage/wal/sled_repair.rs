@@ -142,13 +142,13 @@ fn install_copy(folder: &Path) -> Result<(), Error> {
     let io = |error| Error::io(folder, error);
     // Without its index, a damaged file may yield fewer values. So the copy is durable first.
     sync::folder(&folder.join(REWRITTEN)).and_then(|()| sync::folder(folder)).map_err(io)?;
-    // sled can open a file without an index, but must never find the old one beside the new file.
+    // sled can open a new file without an index, but must never find the old one beside it.
     remove_index(folder)?;
     fs::rename(copy, folder.join("db")).and_then(|()| sync::folder(folder)).map_err(io)
 }
 
 /// Removes the index durably. sled then rebuilds it from the file.
-pub(super) fn remove_index(folder: &Path) -> Result<(), Error> {
+fn remove_index(folder: &Path) -> Result<(), Error> {
     for index in index_files(folder)?.into_iter().filter(|path| has_index_name(path)) {
         fs::remove_file(&index).map_err(|error| Error::io(&index, error))?;
     }

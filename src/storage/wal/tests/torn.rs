@@ -6,8 +6,9 @@ use std::path::Path;
 
 use super::salvaged::{vote, votes};
 use super::{TestStore, accepted, state};
-use crate::paxos::Wal;
+use crate::paxos::{AcceptorState, Slot, Wal};
 use crate::storage::wal::device::BLOCK_BYTES;
+use crate::storage::wal::sled_log::SEGMENT_BYTES;
 use crate::storage::wal::{CommitMode, Error};
 
 /// Overwrites one block of `earlier` with garbage: the first block that differs from `later`.
@@ -57,6 +58,42 @@ fn a_torn_first_write_after_a_start_is_refused_or_harmless() {
         Ok(mut store) => assert_eq!(store.load().expect("loads"), state(&commits)),
         Err(error) => assert!(matches!(error, Error::Damaged { .. }), "{error}"),
     }
+}
+
+/// Whether sled has freed and erased all segments but the newest one.
+fn has_one_segment_left(db: &Path) -> bool {
+    let db = fs::read(db).expect("read");
+    let used = db.chunks(SEGMENT_BYTES).filter(|segment| !segment.starts_with(&[0; 20]));
+    db.len() > SEGMENT_BYTES && used.count() == 1
+}
+
+/// Fails if sled opens such a file without its index, because it then erases the whole log.
+#[test]
+fn a_torn_start_after_a_freed_segment_loses_nothing() {
+    let case = TestStore::fresh();
+    let db = case.file("log/db");
+    let mut state = AcceptorState::default();
+    for round in 0.. {
+        let mut store = case.open().expect("opens");
+        if has_one_segment_left(&db) {
+            break;
+        }
+        assert!(round < 100, "sled never frees its older segments");
+        store.set_commit_mode(CommitMode::Sled).expect("set");
+        for slot in round * 30..(round + 1) * 30 {
+            let mut records = vote(slot, vec![b'x'; 30_000]);
+            if slot % 10 == 9 {
+                records.extend(state.trim(Slot(slot - 2)));
+            }
+            store.commit(&records).expect("committed");
+            state = state.then(records);
+        }
+    }
+    let before = case.copy();
+    drop(case.log());
+    tear(&before.file("log/db"), &db);
+    fs::copy(before.file("log/db"), &db).expect("copied");
+    assert_eq!(case.open().expect("opens").load().expect("loads"), state);
 }
 
 /// A power cut takes the padding of a long commit. sled then continues in the last block of that
