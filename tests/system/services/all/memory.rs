@@ -129,7 +129,10 @@ async fn measure_restarts(mode: &str, log_bytes: u64, written_bytes: u64) -> Res
     check(&mut cluster, "running", bound).await?;
     cluster.start(node)?;
     check(&mut cluster, "restarted", bound).await?;
-    let file_bytes = corrupt_long_line(&cluster.store(node).join("log/db"))?;
+    // In tail mode, sled's file has messages only if the log is longer than the tail.
+    let store = cluster.store(node);
+    let file_bytes = corrupt_long_line(&store.join("log/db"))
+        .or_else(|_| corrupt_long_line(&store.join("tail")))?;
     cluster.start(node)?;
     check(&mut cluster, "restarted with a corrupted log", bound + file_bytes).await
 }
