@@ -33,14 +33,16 @@ async fn twice(mode: &str) -> Result<(), Failed> {
     let (mut cluster, ports) = (TestCluster::chat_alone(3, &[mode]).await?, Ports::reserve(1)?);
     cluster.set_flags_of(NODE, &[&format!("--http=127.0.0.1:{}", ports.port(0))]);
     for round in 0..2 {
-        for number in 0..12 {
+        for number in 0..24 {
             cluster.send(&format!("message-{round}-{number:02}\n"))?;
             cluster.ready(TIMEOUT).await?;
         }
         // After a clean stop, the commits would be in sled in either mode.
         cluster.kill(NODE);
         check_tools(&cluster, 0)?;
-        let lost = format!("message-{round}-06");
+        // sled may copy its last 17 values in any flush, and damage in the last flush is a torn
+        // write. So the message is further from the end than that.
+        let lost = format!("message-{round}-03");
         flip_bit(&cluster.store(NODE), &lost)?;
         check_tools(&cluster, DISK)?;
 
@@ -115,7 +117,7 @@ async fn check_start(cluster: &mut TestCluster, port: u16, repairs: bool) -> Res
 /// Waits until the node's metric and its alert show whether it has repaired a file.
 async fn check_reports(cluster: &TestCluster, port: u16, repairs: bool) -> Result<(), Failed> {
     until("the metric and the alert agree with the log", async || {
-        let (_, page) = get(port, "/metrics")?;
+        let (_, page) = get(port, "/metrics").map_err(|failed| cluster.with_log(NODE, &failed))?;
         let count = value(&page, "indelible_repairs_total");
         let status = cluster.command("status --json").run_async().await?.out;
         Ok(count.is_ok_and(|count| (count > 0.0) == repairs)
