@@ -81,7 +81,7 @@ pub fn register(path: &Path, file: File) -> io::Result<Registration> {
 }
 
 impl Registration {
-    /// The number of successful syncs of the file.
+    /// The number of syncs of the file that have begun.
     #[must_use]
     pub(crate) fn syncs(&self) -> u64 {
         self.watched.syncs.load(Ordering::Acquire)
@@ -119,10 +119,9 @@ impl Drop for Registration {
 
 impl Watched {
     fn sync(&self) -> io::Result<()> {
-        // The standard library repeats a call that a signal has interrupted.
-        self.file.sync_data()?;
         self.syncs.fetch_add(1, Ordering::AcqRel);
-        Ok(())
+        // The standard library repeats a call that a signal has interrupted.
+        self.file.sync_data()
     }
 
     /// Whether sled has the file open, which shows in the lock that sled holds meanwhile.

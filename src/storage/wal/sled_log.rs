@@ -21,6 +21,9 @@
 //! - sled treats a damaged or unreadable block as a torn end, and overwrites everything after it.
 //!   A store therefore reads the file first (`sled_file`), and lets sled open only an intact one.
 //! - sled hangs if it cannot start threads. Opening therefore first starts a test thread.
+//! - sled queues any number of full segments for its seven threads. A write may wait for a queued
+//!   truncation of the file, while it holds a lock for which all those threads wait.
+//!   [`SledLog::flush_if_writing`] keeps the queue too short for that deadlock.
 //! - The background thread of sled would sync by itself and only log a failure.
 //!   `flush_every_ms(None)` disables that thread. One thread uses the store, without transactions,
 //!   subscribers or asynchronous flushes.
@@ -153,6 +156,7 @@ impl SledLog {
         &self,
         changes: impl Iterator<Item = (u64, Option<&'v [u8]>)>,
     ) -> Result<(), Error> {
+        let mut syncs = self.registration.syncs();
         let mut bytes = 0;
         for (number, value) in changes {
             bytes += value.map_or(0, <[u8]>::len);
@@ -163,20 +167,35 @@ impl SledLog {
                 None => self.db.remove(key),
             };
             changed.map_err(|error| self.error(error))?;
+            self.flush_if_writing(&mut syncs)?;
         }
-        self.drive_cleaner(bytes as u64)?;
+        self.drive_cleaner(bytes as u64, &mut syncs)?;
         self.flush()
+    }
+
+    /// Flushes if sled has begun to sync a full segment since the count was `syncs`, and updates
+    /// that count. The size of a change is no guide, because sled also moves pages of its own.
+    ///
+    /// sled truncates its file only after a sync, and keeps one free segment then. So this flush
+    /// comes before any write can need the truncated space.
+    fn flush_if_writing(&self, syncs: &mut u64) -> Result<(), Error> {
+        if self.registration.syncs() != *syncs {
+            self.flush()?;
+            *syncs = self.registration.syncs();
+        }
+        Ok(())
     }
 
     /// Makes sled move pages out of old segments, in proportion to the `bytes` just written. Every
     /// tenth overwrite of a key replaces its page, and so moves one other page.
-    fn drive_cleaner(&self, bytes: u64) -> Result<(), Error> {
+    fn drive_cleaner(&self, bytes: u64, syncs: &mut u64) -> Result<(), Error> {
         // A small file needs no help. The limit keeps a log that really is large from crawling.
         let writes_per_kib = (self.file_bytes()? / CLEANING_BYTES).min(3).pow(2);
         let tree = self.db.open_tree(CLEANER).map_err(|error| self.error(error))?;
         for _ in 0..(writes_per_kib * bytes).div_ceil(1024) {
             let value = fastrand::u64(..).to_le_bytes();
             tree.insert(CLEANER, &value).map_err(|error| self.error(error))?;
+            self.flush_if_writing(syncs)?;
         }
         Ok(())
     }
@@ -419,6 +438,7 @@ impl std::fmt::Debug for SledLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::wal::group::VALUE_BYTES_MAX;
 
     #[test]
     fn a_panic_is_returned_as_an_error() {
@@ -472,6 +492,31 @@ mod tests {
             message.starts_with("/s/log: storage engine error: something else; shutting down"),
             "{message}"
         );
+    }
+
+    /// Fails if full segments can pile up in sled's queue, where they can cause a deadlock.
+    #[test]
+    fn a_large_change_waits_for_full_segments() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let log = SledLog::open(folder.path()).expect("opens");
+        let last_padding = || {
+            let tree = log.db.open_tree(PADDING).expect("a tree");
+            tree.get(PADDING).expect("read").expect("a padding")
+        };
+        let (padding, syncs) = (last_padding(), log.registration.syncs());
+        let value = vec![1; VALUE_BYTES_MAX];
+        let last = (SEGMENT_BYTES / VALUE_BYTES_MAX) as u64 + 1;
+        let changes = (0..=last).map(|number| {
+            let until = Instant::now() + Duration::from_secs(60);
+            while number == last && log.registration.syncs() == syncs {
+                assert!(Instant::now() < until, "sled does not write its full segment");
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            (number, Some(value.as_slice()))
+        });
+        log.change(changes).expect("written");
+        assert!(last_padding() != padding::next(Some(&padding)), "the change was only one flush");
+        assert_eq!(log.values().expect("read").len() as u64, last + 1);
     }
 
     #[test]
