@@ -60,21 +60,33 @@ pub(super) fn open_intact(folder: &Path, values: &[(u64, Bytes)]) -> Result<Sled
     }
 }
 
-/// Replaces the file by a new one with these values, and opens it.
+/// Replaces a damaged file by a new one with these values, and opens it.
 pub(super) fn rewrite(folder: &Path, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
+    rewrite_because("the file is corrupted", folder, values)
+}
+
+/// Opens an intact file whose index covers a torn write. sled refuses such an index. But without
+/// one, it may miss a segment that it has freed, take the file for empty, and erase it.
+pub(super) fn open_torn(folder: &Path, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
+    let cause = "the first write of the previous start was torn";
+    tracing::info!(target: LOG_TARGET, "{}: {cause}; rewriting the log", folder.display());
+    rewrite_because(cause, folder, values)
+}
+
+fn rewrite_because(cause: &str, folder: &Path, values: &[(u64, Bytes)]) -> Result<SledLog, Error> {
     if let Err(error) = write_copy(folder, values) {
-        return Err(with_needed_space(error, folder, needed_bytes(values)));
+        return Err(with_needed_space(error, cause, folder, needed_bytes(values)));
     }
     SledLog::open(folder)
 }
 
-/// Adds to the error of a full disk how much space a repair needs.
-fn with_needed_space(failure: Error, folder: &Path, needed_bytes: u64) -> Error {
+/// Adds to the error of a full disk why a repair is needed, and how much space it needs.
+fn with_needed_space(failure: Error, cause: &str, folder: &Path, needed_bytes: u64) -> Error {
     let Error::Full { error, .. } = failure else { return failure };
     let free =
         Space::of(folder).map(|space| format!(", but only {} MiB are free", space.free >> 20));
     let why = format!(
-        "the file is corrupted, and its repair needs {} MiB of free space{} ({error})",
+        "{cause}, and its repair needs {} MiB of free space{} ({error})",
         needed_bytes.div_ceil(1 << 20),
         free.unwrap_or_default()
     );

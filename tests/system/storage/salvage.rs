@@ -19,7 +19,12 @@ const BLOCK_BYTES: usize = 4096;
 pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
         need::test("storage::salvage::a_kill_loses_nothing", &[Need::Program("strace")], killed),
-        need::test("storage::salvage::a_full_disk_loses_nothing", &[Need::Root], full_disk),
+        need::test("storage::salvage::a_full_disk_loses_nothing", &[Need::Root], || {
+            full_disk(damaged_store, "the file is corrupted")
+        }),
+        need::test("storage::salvage::a_full_disk_after_a_torn_start", &[Need::Root], || {
+            full_disk(torn_store, "the first write of the previous start was torn")
+        }),
     ];
     for release in released::all() {
         let name = format!("storage::salvage::store_of_{}", release.label());
@@ -97,6 +102,19 @@ fn damaged_store(path: &Path) -> Result<(), Failed> {
     Ok(fs::write(path.join("log/db"), db)?)
 }
 
+/// Creates an intact store in which a power cut has torn the first write of a start.
+fn torn_store(path: &Path) -> Result<(), Failed> {
+    format(path, 0)?;
+    let committed = role("store-committer", path)?.output()?;
+    assert!(committed.status.success(), "{committed:?}");
+    let mut db = fs::read(path.join("log/db"))?;
+    assert_eq!(said(&role("store-opener", path)?.output()?), "open\n");
+    let started = fs::read(path.join("log/db"))?;
+    let same = db.iter().zip(&started).take_while(|(old, new)| old == new).count();
+    db.chunks_mut(BLOCK_BYTES).nth(same / BLOCK_BYTES).ok_or("no block")?.fill(0xa5);
+    Ok(fs::write(path.join("log/db"), db)?)
+}
+
 fn assert_recovers(path: &Path) -> Result<(), Failed> {
     assert_eq!(Store::open(path)?.load()?.mark().0, COMMITS);
     assert!(!path.join("log/rewritten").exists());
@@ -127,15 +145,16 @@ fn killed() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a repair without free space changes the file, condemns the store, or names no amount.
-fn full_disk() -> Result<(), Failed> {
+/// Fails if a repair without free space changes the file, condemns the store, names no amount, or
+/// names the wrong cause.
+fn full_disk(create: fn(&Path) -> Result<(), Failed>, cause: &str) -> Result<(), Failed> {
     let disk = SmallDisk::mount(96)?;
     let path = disk.path().join("store");
-    damaged_store(&path)?;
+    create(&path)?;
     let before = fs::read(path.join("log/db"))?;
     let filler = disk.fill()?;
     let refused = said(&role("store-opener", &path)?.output()?);
-    assert!(refused.starts_with("full: "), "{refused}");
+    assert!(refused.starts_with("full: ") && refused.contains(cause), "{refused}");
     assert!(refused.contains("needs 33 MiB of free space, but only 0 MiB are free"), "{refused}");
     assert!(fs::read(path.join("log/db"))? == before, "the file has changed");
     fs::remove_file(filler)?;

@@ -67,9 +67,8 @@ fn has_one_segment_left(db: &Path) -> bool {
     db.len() > SEGMENT_BYTES && used.count() == 1
 }
 
-/// Fails if sled opens such a file without its index, because it then erases the whole log.
-#[test]
-fn a_torn_start_after_a_freed_segment_loses_nothing() {
+/// Returns a store whose file has only one segment left, and the state that it holds.
+fn with_freed_segment() -> (TestStore, AcceptorState) {
     let case = TestStore::fresh();
     let db = case.file("log/db");
     let mut state = AcceptorState::default();
@@ -89,11 +88,33 @@ fn a_torn_start_after_a_freed_segment_loses_nothing() {
             state = state.then(records);
         }
     }
+    (case, state)
+}
+
+/// Fails if sled opens such a file without its index, because it then erases the whole log.
+#[test]
+fn a_torn_start_after_a_freed_segment_loses_nothing() {
+    let (case, state) = with_freed_segment();
     let before = case.copy();
     drop(case.log());
-    tear(&before.file("log/db"), &db);
-    fs::copy(before.file("log/db"), &db).expect("copied");
+    tear(&before.file("log/db"), &case.file("log/db"));
+    fs::copy(before.file("log/db"), case.file("log/db")).expect("copied");
     assert_eq!(case.open().expect("opens").load().expect("loads"), state);
+}
+
+/// Fails if the scan takes such a file for intact, because sled then opens it without its index.
+#[test]
+fn a_lost_index_after_a_freed_segment_loses_nothing() {
+    let (case, state) = with_freed_segment();
+    let entries = fs::read_dir(case.file("log")).expect("listed");
+    let names = entries.map(|entry| entry.expect("listed").file_name().into_string());
+    let index = names.flatten().find(|name| name.starts_with("snap.")).expect("an index");
+    let (deleted, corrupted) = (case.copy(), case);
+    fs::remove_file(deleted.file("log").join(&index)).expect("removed");
+    fs::write(corrupted.file("log").join(&index), [0xa5; BLOCK_BYTES]).expect("written");
+    for case in [deleted, corrupted] {
+        assert_eq!(case.open().expect("opens").load().expect("loads"), state);
+    }
 }
 
 /// A power cut takes the padding of a long commit. sled then continues in the last block of that
