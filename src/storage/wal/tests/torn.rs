@@ -91,6 +91,13 @@ fn with_freed_segment() -> (TestStore, AcceptorState) {
     (case, state)
 }
 
+/// A start reads the log before sled opens the file, so only the next start shows what sled kept.
+fn assert_keeps(case: &TestStore, state: &AcceptorState) {
+    for start in 0..2 {
+        assert_eq!(case.open().expect("opens").load().expect("loads"), *state, "start {start}");
+    }
+}
+
 /// Fails if sled opens such a file without its index, because it then erases the whole log.
 #[test]
 fn a_torn_start_after_a_freed_segment_loses_nothing() {
@@ -99,7 +106,7 @@ fn a_torn_start_after_a_freed_segment_loses_nothing() {
     drop(case.log());
     tear(&before.file("log/db"), &case.file("log/db"));
     fs::copy(before.file("log/db"), case.file("log/db")).expect("copied");
-    assert_eq!(case.open().expect("opens").load().expect("loads"), state);
+    assert_keeps(&case, &state);
 }
 
 /// Fails if the scan takes such a file for intact, because sled then opens it without its index.
@@ -112,9 +119,8 @@ fn a_lost_index_after_a_freed_segment_loses_nothing() {
     let (deleted, corrupted) = (case.copy(), case);
     fs::remove_file(deleted.file("log").join(&index)).expect("removed");
     fs::write(corrupted.file("log").join(&index), [0xa5; BLOCK_BYTES]).expect("written");
-    for case in [deleted, corrupted] {
-        assert_eq!(case.open().expect("opens").load().expect("loads"), state);
-    }
+    assert_keeps(&deleted, &state);
+    assert_keeps(&corrupted, &state);
 }
 
 /// A power cut takes the padding of a long commit. sled then continues in the last block of that
