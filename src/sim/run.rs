@@ -341,6 +341,7 @@ mod tests {
     #[ignore = "full tier"]
     fn seeds_of_rare_situations() {
         let cases = [
+            (112_442, "a witness loses both copies, and the only current replica its store"),
             (7_303_412, "a stranger stops one of four founders while another still waits for it"),
             (7_310_192, "both replicas stall at a truncation, and one has lost history for good"),
         ];

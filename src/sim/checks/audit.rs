@@ -58,6 +58,9 @@ impl World {
             let known = nodes.iter().map(|it| super::configuration(&self.cluster[*it].disk)).max();
             acknowledged
                 .retain(|it| Some(self.checks.membership.configuration_of(it.slot)) <= known);
+            if let Some(lost) = self.slot_lost_with_copies() {
+                acknowledged.retain(|it| it.slot < lost);
+            }
         }
         let proof = books.and_then(|it| audit::compare_as(service, members, &it, acknowledged));
         if let Err(failed) = proof {

@@ -282,6 +282,12 @@ impl SimArchive {
         !self.state().damaged.is_empty()
     }
 
+    /// Whether a snapshot was ever damaged, and no intact one is left.
+    pub(crate) fn has_only_damaged_snapshots(&self) -> bool {
+        let was_damaged = self.state().damaged.iter().any(|path| path.starts_with("snapshots/"));
+        was_damaged && self.kept().is_ok_and(|intact| intact.is_empty())
+    }
+
     /// For each time that the node has dropped its snapshots, the slot of the older one.
     pub(crate) fn drops(&self) -> Vec<Option<Slot>> {
         self.state().drops.clone()
