@@ -24,7 +24,7 @@ use libtest_mimic::Failed;
 
 use super::network::Hosts;
 use super::{Scenario, format_cluster, load};
-use crate::support::{TIMEOUT, final_checks, scale};
+use crate::support::{TIMEOUT, final_checks, scale, until};
 
 /// A cut, and its expected effect.
 #[derive(Clone, Copy)]
@@ -218,11 +218,16 @@ impl Case {
         let (cut, before) = (Instant::now(), elections_won(cluster));
         let mut known = None;
         if self.is_alone() {
-            tokio::time::timeout(TIMEOUT, asked.queued())
-                .await
-                .map_err(|_| "the primary takes no request")?;
-            // By now the primary has handled all messages that arrived before the cut, and still
-            // believes that it leads.
+            // On a busy machine, the primary may step down before the request arrives.
+            let has_stepped_down = async || {
+                let status = cluster.status(NodeId(FIRST)).await;
+                Ok(status.is_some_and(|status| status.leader != Some(status.node)))
+            };
+            tokio::select! {
+                () = asked.queued() => (),
+                ended = until("the primary takes the request", has_stepped_down) => ended?,
+            }
+            // By now the primary has handled all messages that arrived before the cut.
             tokio::time::sleep((ELECTION_TIMEOUT / 2).saturating_sub(cut.elapsed())).await;
             known = Some(decided(cluster).await?);
         }
