@@ -503,7 +503,8 @@ mod tests {
             let tree = log.db.open_tree(PADDING).expect("a tree");
             tree.get(PADDING).expect("read").expect("a padding")
         };
-        let (padding, syncs) = (last_padding(), log.registration.syncs());
+        let padding = last_padding();
+        let syncs = log.registration.syncs();
         let value = vec![1; VALUE_BYTES_MAX];
         let last = (SEGMENT_BYTES / VALUE_BYTES_MAX) as u64 + 1;
         let changes = (0..=last).map(|number| {

@@ -116,7 +116,8 @@ fn a_lost_index_after_a_freed_segment_loses_nothing() {
     let entries = fs::read_dir(case.file("log")).expect("listed");
     let names = entries.map(|entry| entry.expect("listed").file_name().into_string());
     let index = names.flatten().find(|name| name.starts_with("snap.")).expect("an index");
-    let (deleted, corrupted) = (case.copy(), case);
+    let deleted = case.copy();
+    let corrupted = case;
     fs::remove_file(deleted.file("log").join(&index)).expect("removed");
     fs::write(corrupted.file("log").join(&index), [0xa5; BLOCK_BYTES]).expect("written");
     assert_keeps(&deleted, &state);
